@@ -207,8 +207,8 @@ fn three_commands_make_a_cluster_that_survives_its_first_member() {
     let [mut a, b, c] = work_dir.start_three();
     a.kvctl("put key value");
     let output = format!("{}{}", b.output(), c.output());
-    assert!(output.contains("Two members keep the data twice"), "{output}");
-    assert!(output.contains("has 3 members, and goes on if one of them fails"), "{output}");
+    assert!(output.contains("Two members give you a second copy"), "{output}");
+    assert!(output.contains("has 3 members, and keeps running if one of them fails"), "{output}");
     let client = format!("KVCTL_ENDPOINTS=https://{} KVCTL_CACERT=", a.address);
     assert!(a.output().contains(&client) && !a.output().contains("K1"));
 
@@ -385,7 +385,7 @@ fn members_join_again_after_the_quorum_was_lost() {
     let [b, c] = [b, c].map(|old| work_dir.set_up(old.name, old.name, &old.address, &command));
     a.wait_for_voters(&[&a, &b, &c]);
     assert_eq!(c.kvctl("get key --print-value-only"), "value");
-    assert!(c.output().contains("The data of the old member is in"));
+    assert!(c.output().contains("The old member's data is in"));
 }
 
 #[test]
@@ -480,7 +480,7 @@ fn init_refuses_a_killed_member_of_a_larger_cluster() {
     cluster.kill(0).unwrap();
     let (work_dir, data_dir) = (WorkDir::new(), cluster.node(0).data_dir());
     let output = work_dir.refused("a", data_dir.to_str().unwrap(), "init");
-    assert!(output.contains("the member of this machine is one of 2"), "{output}");
+    assert!(output.contains("this machine's member is one of 2"), "{output}");
     assert!(!data_dir.join("pki").exists());
 }
 
@@ -493,7 +493,7 @@ fn a_join_that_only_waited_leaves_its_token_to_the_next() {
     a.kvctl(&format!("member add never --learner --peer-urls https://{}", free_address()));
     let mut waiting = work_dir.set_up("b", "b", &free_address(), &command);
     wait("the join waits", || {
-        waiting.output().contains("another machine joins first").then_some(())
+        waiting.output().contains("another machine is still joining").then_some(())
     });
     waiting.kill();
 

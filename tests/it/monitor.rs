@@ -379,7 +379,7 @@ async fn wear_is_counted_over_restarts() {
     std::fs::write(&file, old).unwrap();
     cluster.start_again(0).unwrap();
     let doctor = kvctl(&cluster, "doctor");
-    assert!(doctor.contains("the card of n1 wears out: 850 GB written, "), "{doctor}");
+    assert!(doctor.contains("the card of n1 is wearing out: 850 GB written, "), "{doctor}");
     assert!(doctor.contains("a day; 85 % of 1.0 TB are used, the rest lasts 1"), "{doctor}");
     // A stop waits for the file only for a second.
     let deadline = std::time::Instant::now() + harness::WAIT_TIMEOUT;

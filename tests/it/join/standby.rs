@@ -141,7 +141,9 @@ fn the_setting_turns_a_learner_into_a_standby_and_back() {
     let learner = restart(&work_dir, standby);
     wait("the cluster knows", || learner.output().contains("no longer a standby").then_some(()));
     let b = work_dir.join("b", &a);
-    wait("the join waits", || b.output().contains("another machine joins first").then_some(()));
+    wait("the join waits", || {
+        b.output().contains("another machine is still joining").then_some(())
+    });
 
     shell(&work_dir, "sed -i 's/^auto-promote:.*/auto-promote: true\\nstandby: true/' s/kvd.yaml");
     let standby = restart(&work_dir, learner);

@@ -195,7 +195,7 @@ impl SecretKeys {
             keys.and_then(|keys| keys.into_identities().ok()).filter(|keys| !keys.is_empty());
         let keys = keys.with_context(|| {
             format!(
-                "--identity: {shown} has no line AGE-SECRET-KEY-...; give the file that age-keygen made"
+                "--identity: {shown} has no line AGE-SECRET-KEY-...; pass the file that age-keygen created"
             )
         })?;
         Ok(Self { keys, file })

@@ -19,7 +19,7 @@ use crate::replica::records::now;
 pub(super) fn catalog(listing: &Listing, from: &Location, now: i64) -> anyhow::Result<Catalog> {
     ensure!(
         !listing.backups.is_empty(),
-        "{from} has no backups of kvd; give the whole value of --backup-to, or a snapshot file"
+        "{from} has no backups of kvd; pass the full value of --backup-to, or a snapshot file"
     );
     Ok(Catalog::new(listing, now))
 }
@@ -48,7 +48,7 @@ pub(super) fn choose(
     })?;
     if has_several {
         let id = chosen.file.cluster_id;
-        print_line(&format!("{from} has backups of several clusters. This one is of {id:x}."));
+        print_line(&format!("{from} has backups of several clusters. This one belongs to {id:x}."));
     }
     Ok(chosen)
 }
@@ -58,7 +58,7 @@ fn newest(catalog: &Catalog) -> anyhow::Result<Backup> {
     let highest = catalog.backups().max_by_key(|it| it.file.revision).unwrap_or(chosen);
     ensure!(
         highest.file.revision <= range.revision,
-        "the newest backup, {}, has a lower revision than {}: they are of different clusters, or a \
+        "the newest backup, {}, has a lower revision than {}: they belong to different clusters, or a \
          clock was wrong. Choose a cluster with --cluster (--list shows them), or give --time or --revision. \
          You can also name the file to restore, which leaves out the WAL that was archived after it",
         chosen.file.name(),
@@ -82,7 +82,7 @@ fn at_time(catalog: &Catalog, period: Period) -> anyhow::Result<Option<Backup>> 
         if backup.is_misdated() && backup.file.time <= time && !backup.is_before(time) {
             print_line(&format!(
                 "Warning: {} is not used. A clock was wrong, and it may have later data than its name says; \
-                 to restore it all the same, name the file.",
+                 to restore it anyway, name the file.",
                 backup.file.name()
             ));
         }

@@ -35,7 +35,7 @@ pub(super) fn check(machine: &Machine) -> anyhow::Result<()> {
     }
 
     print_line(&notices.join("\n\n"));
-    ensure!(confirm("Found an empty cluster?") != Some(false), "nothing was changed");
+    ensure!(confirm("Create an empty cluster?") != Some(false), "nothing was changed");
     Ok(())
 }
 
@@ -54,11 +54,11 @@ pub(super) fn check_disk_is_present(
     }
 
     let dir = quoted(&machine.data_dir);
-    let problem = format!("{dir} should hold the member of this machine, but is missing or empty");
+    let problem = format!("{dir} should hold this machine's member, but is missing or empty");
     ensure!(
-        confirm(&format!("{problem}. Its disk may not be mounted. Found an empty cluster?"))
+        confirm(&format!("{problem}. Its disk may not be mounted. Create an empty cluster?"))
             == Some(true),
-        "{problem}; mount its disk, or add --data-dir {dir} to found a new, empty cluster there"
+        "{problem}; mount its disk, or add --data-dir {dir} to create a new, empty cluster there"
     );
     Ok(())
 }
@@ -72,8 +72,8 @@ fn refuse_several_members(machine: &Machine) -> anyhow::Result<()> {
         .collect();
     ensure!(
         members.len() < 2,
-        "{dir} holds the data directories of several members ({names}), and this command would found an \
-         empty cluster beside them; move them away, and run kvutl migrate for a single member, with \
+        "{dir} holds the data directories of several members ({names}), and this command would create an \
+         empty cluster next to them; move them away, and run kvutl migrate for a single member, with \
          these options:\n\n  \
          {options}\n\n\
          Then repeat this command, and run kvd join on the other machines.",
@@ -117,15 +117,15 @@ fn directory_notice(machine: &Machine, dir: &Path) -> Option<String> {
     match DataDir::read_identity(dir) {
         // Advising `--data-dir` would leave the data where a purge of etcd's package deletes it.
         Ok(Some(_)) => Some(format!(
-            "{from} has the data of a kvd member, and this command founds an empty cluster. To keep that \
+            "{from} has the data of a kvd member, and this command creates an empty cluster. To keep that \
              data, run that member with its own settings instead. docs/start/from-etcd.md shows how to \
              move it to kvd.service, where kvd init adopts it."
         )),
         Err(DataDirError::Etcd { .. }) => Some(format!(
-            "{from} has the data of etcd, and this command founds an empty cluster. To keep that data, stop \
-             the clients of etcd, then etcd on all its machines, and run this before kvd init:\n\n  \
+            "{from} has the data of etcd, and this command creates an empty cluster. To keep that data, stop \
+             etcd's clients, then stop etcd on every machine, and run this before kvd init:\n\n  \
              {}\n\n\
-             docs/start/from-etcd.md has all steps.",
+             docs/start/from-etcd.md has the full procedure.",
             migrate_command(machine, dir)
         )),
         _ => None,
@@ -136,10 +136,10 @@ fn k3s_notice(machine: &Machine) -> Option<String> {
     let database = Path::new(K3S_DATABASE);
     (machine.is_system_wide && database.is_file()).then(|| {
         format!(
-            "{K3S_DATABASE} has the data of k3s, and this command founds an empty cluster. To keep that \
+            "{K3S_DATABASE} has the data of k3s, and this command creates an empty cluster. To keep that \
              data, stop k3s, and run this before kvd init:\n\n  \
              {}\n\n\
-             docs/start/k3s.md has all steps.",
+             docs/start/k3s.md has the full procedure.",
             migrate_command(machine, database)
         )
     })

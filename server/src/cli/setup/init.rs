@@ -79,7 +79,9 @@ pub(super) fn run(arguments: &Arguments, machine: &Machine) -> anyhow::Result<()
     if has_peers {
         let urls: Vec<String> = arguments.peers.iter().map(Address::peer_url).collect();
         peer_search::write_urls(&machine.data_dir, &urls)?;
-        print_line("The member waits for a leader. Run the same command on each other machine.");
+        print_line(
+            "The member is waiting for a leader. Run the same command on the other machines.",
+        );
     } else if has_authority && !arguments.rebuilds() && (has_moved || machine.is_service_waiting())
     {
         print_line(&steps_without_quorum(machine));
@@ -108,7 +110,7 @@ fn set_bootstrap_options(
     check_never_started(&dir, &machine.name)?;
     ensure!(
         !has_authority || machine.previous.text("initial-cluster-state") != "existing",
-        "kvd join has begun to set up this machine; repeat that command. To found a new cluster \
+        "kvd join has not finished setting up this machine; repeat that command. To create a new cluster \
          instead, remove {}",
         quoted(&dir)
     );
@@ -133,8 +135,8 @@ fn steps_without_quorum(machine: &Machine) -> String {
         (false, false) => format!(" --foreground --data-dir {}", quoted(&machine.data_dir)),
     };
     format!(
-        "The member waits for a leader. If the addresses of the other machines have changed, too, it \
-         finds none. Then press Ctrl-C, and run this on each machine, with the new addresses of all:\n\n  \
+        "The member is waiting for a leader. It will not find one if the other machines have new \
+         addresses too. In that case, press Ctrl-C and run this on every machine, listing all the new addresses:\n\n  \
          {sudo}kvd init{options} --peers ADDRESS,ADDRESS,ADDRESS\n\n\
          This needs no quorum, and loses no data (docs/operate/machines.md)."
     )
@@ -177,7 +179,7 @@ fn check_is_alone(machine: &Machine) -> anyhow::Result<()> {
     let members = members.max(member_settings::check(&machine.previous)?.initial_cluster.len());
     ensure!(
         members <= 1,
-        "the member of this machine is one of {members}, and the others would not accept its new \
+        "this machine's member is one of {members}, and the others would not accept its new \
          certificates; run kvd init --ca-cert FILE --ca-key FILE --peers ADDRESS,... with the same CA on \
          each machine (docs/start/from-etcd.md)"
     );
@@ -223,10 +225,10 @@ fn join_instructions(
     let sudo = if machine.is_system_wide { "sudo " } else { "" };
     let ttl = text::humanize_duration(FIRST_TOKEN_TTL.as_secs());
     format!(
-        "The member {} at {address} {data}. On each further machine, run:\n\n  \
+        "The member {} at {address} {data}. To add a machine, run this on it:\n\n  \
          {sudo}kvd join {address} {token}\n\n\
-         The token is valid for {ttl} and {FIRST_TOKEN_USES} machines; kvctl member token create makes another.\n\
-         {TWO_MEMBERS}. Three go on without one.",
+         The token is valid for {ttl} and {FIRST_TOKEN_USES} machines; for a new one, run kvctl member token create.\n\
+         {TWO_MEMBERS}. Three keep running if one fails.",
         machine.name
     )
 }

@@ -75,7 +75,7 @@ pub(super) fn run(
 fn voter_outcome(admission: &Admission) -> String {
     let old = admission.replaces.map(|old| format!(", and the member {old:x} is removed"));
     format!(
-        "has joined. When it has caught up, it becomes a voter{}.\n{}",
+        "has joined. It becomes a voter once it has caught up{}.\n{}",
         old.unwrap_or_default(),
         tolerance(admission.voters)
     )
@@ -168,7 +168,7 @@ fn tolerance(voters: usize) -> String {
         3 | 4 => "one of them fails".to_owned(),
         _ => format!("{} of them fail", (voters - 1) / 2),
     };
-    format!("The cluster then has {voters} members, and goes on if {failing}.")
+    format!("The cluster then has {voters} members, and keeps running if {failing}.")
 }
 
 fn read_token(arguments: &Arguments) -> anyhow::Result<Token> {
@@ -268,7 +268,7 @@ async fn request_admission(
             Ok(JoinResponse::Refused(why)) => bail!("{member} refuses this machine: {why}"),
             Ok(JoinResponse::AlreadyMember) if machine.is_service => {
                 bail!(
-                    "this machine is a member of the cluster already; systemctl start kvd starts it"
+                    "this machine is a member of the cluster already; start it with: systemctl start kvd"
                 )
             }
             Ok(JoinResponse::AlreadyMember) => bail!(
@@ -297,7 +297,7 @@ async fn request_admission(
                 let why = format!("no response from {member}: {}", text::without_errno(&error));
                 if !waiting.should_continue(&why) {
                     return Err(anyhow!(
-                        "{why}; check that kvd init has run there, and the address"
+                        "{why}; check the address, and that kvd init has run there"
                     ));
                 }
             }

@@ -63,7 +63,7 @@ pub(super) fn read_settings(
     let mut settings =
         merge_sources(flags, problems, variables, |path| text::read(Path::new(path)));
     if let Some(problem) = settings.problems.drain(..).next() {
-        bail!("the present settings of the member cannot be used: {problem}");
+        bail!("the member's current settings cannot be used: {problem}");
     }
     settings.remove_given("config-file");
     Ok(settings)
@@ -158,7 +158,7 @@ impl Machine {
         let own = Authority::read(&self.pki_dir())?;
         ensure!(
             given.as_ref().is_none_or(|given| given.has_key_of(&own)),
-            "--ca-cert: the member of this machine has another CA, in {}; give that one: {}",
+            "--ca-cert: this machine's member has another CA, in {}; give that one: {}",
             quoted(&self.pki_dir()),
             pki::KEEP_THE_KEY
         );
@@ -210,7 +210,7 @@ impl Machine {
             |error: anyhow::Error| format!("{error:#}").split("; ").next().map(str::to_owned);
         if let Err(error) = BoundListeners::bind(config) {
             let cause = cause(error).unwrap_or_default();
-            bail!("{cause}; stop the program that has the port, or give another --address");
+            bail!("{cause}; stop the program that is using the port, or give another --address");
         }
         let created = fs::DirBuilder::new().recursive(true).mode(0o700).create(&self.data_dir);
         created
@@ -244,13 +244,14 @@ impl Machine {
         if self.is_service {
             let started =
                 systemctl(&["enable", "kvd"]).and_then(|_| systemctl(&["restart", "kvd"]));
-            started
-                .context("the member is set up, but does not start; journalctl -u kvd says why")?;
+            started.context(
+                "the member is set up, but does not start; see journalctl -u kvd for the reason",
+            )?;
             super::print_line(report);
             return Ok(());
         }
         super::print_line(report);
-        let program = std::env::current_exe().context("cannot find the file of this program")?;
+        let program = std::env::current_exe().context("cannot find this program's executable")?;
         // In the image, the file has etcd's name, and the name decides how the member logs.
         let mut member = programs::command(&program);
         let error = member
@@ -286,7 +287,7 @@ fn keep_copy(file: &Path) -> anyhow::Result<()> {
     let copy = file.with_added_extension(COPY_EXTENSION);
     fs::copy(file, &copy).with_context(|| format!("cannot write {}", copy.display()))?;
     super::print_line(&format!(
-        "{} is rewritten; its old content is in {}.",
+        "{} was rewritten; the previous version is in {}.",
         file.display(),
         copy.display()
     ));

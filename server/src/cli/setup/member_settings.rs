@@ -129,7 +129,7 @@ fn take_over_certificates(arguments: &Arguments, settings: &mut Settings) -> any
     let Some(own) = own else { return Ok(()) };
     ensure!(
         arguments.ca_key.is_some(),
-        "{}: the member of this machine has certificates of its own, which its clients rely on; run \
+        "{}: this machine's member has certificates of its own, which its clients rely on; run \
          kvd init with --ca-cert and --ca-key of their CA (docs/start/from-etcd.md), or remove those \
          settings",
         own.origin

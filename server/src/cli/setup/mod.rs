@@ -33,7 +33,8 @@ use self::machine::Machine;
 use crate::config::Config;
 use crate::net::tls::pki;
 
-const TWO_MEMBERS: &str = "Two members keep the data twice, but stop when either fails";
+const TWO_MEMBERS: &str =
+    "Two members give you a second copy of the data, but stop if either fails";
 
 /// Runs the command. `args` begin with its name. In the foreground, the member replaces this
 /// process. A [`config::Error`](crate::config::Error) in the result has the exit code.

@@ -47,7 +47,7 @@ pub(super) fn ask_to_set_aside(
     let stop = if machine.is_service_running() { "stops that member and " } else { "" };
     print_line(&format!(
         "This machine has the data of another cluster: member {:x} of cluster {:x}{}.\n\
-         Joining {stop}moves the data to {}. The cluster that you join takes over only its revocations of certificates; \
+         Joining {stop}moves the data to {}. The cluster that you join inherits only its certificate revocations; \
          kvd recover --check shows what it holds.",
         old.member_id,
         old.cluster_id,
@@ -94,12 +94,9 @@ pub(super) fn set_data_aside(machine: &Machine, is_foreign: bool) -> anyhow::Res
     let moved = fs::rename(&member, &aside).and_then(|()| File::open(dir)?.sync_all());
     moved.with_context(|| format!("cannot move {}", member.display()))?;
 
-    print_line(&format!(
-        "The data of the old member is in {}. kvd does not use it.",
-        quoted(&aside)
-    ));
+    print_line(&format!("The old member's data is in {}. kvd does not use it.", quoted(&aside)));
     if let Ok(log) = aside.join("wal").read_link() {
-        print_line(&format!("The log of the old member is in {}/*.wal.", quoted(&log)));
+        print_line(&format!("The old member's WAL is in {}/*.wal.", quoted(&log)));
     }
     Ok(())
 }
@@ -128,7 +125,7 @@ pub(super) fn place_new_log(machine: &Machine, config: &Config) -> anyhow::Resul
     let created = DirBuilder::new().mode(0o700).create(&folder);
     created.with_context(|| format!("cannot create {}", folder.display()))?;
     drop(DataDir::open_with_log(&machine.data_dir, Some(&folder))?);
-    print_line(&format!("The log of the new member is in {}.", quoted(&folder)));
+    print_line(&format!("The new member's WAL is in {}.", quoted(&folder)));
     Ok(())
 }
 

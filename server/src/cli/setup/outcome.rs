@@ -42,7 +42,7 @@ impl Reached {
             return Ok(());
         }
         bail!(
-            "{why}. Nothing was changed. To restore as far as that is possible, give --revision {revision}"
+            "{why}. Nothing was changed. To restore as much as possible, give --revision {revision}"
         )
     }
 
@@ -51,8 +51,8 @@ impl Reached {
         let missing = self.time_ms.map_or(0, |time_ms| wanted_ms / 1000 - time_ms / 1000);
         if missing > 0 {
             print_line(&format!(
-                "Warning: that is {} older than --time. The backups have no WAL for the time between, so any \
-                 writes of that time are missing.",
+                "Warning: that is {} older than --time. The backups have no WAL for that gap, so any \
+                 writes made during it are missing.",
                 text::humanize_duration(missing as u64)
             ));
             ensure!(confirm("Go on with the older data?") != Some(false), "nothing was changed");

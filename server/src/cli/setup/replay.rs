@@ -51,17 +51,14 @@ pub(super) fn reach_goal(
     }
     let scratch = Scratch::create(dir.join(SCRATCH_DIR))?;
     let Some(log) = FetchedLog::fetch(source, backup, arguments, &scratch.0)? else {
-        print_line("No log follows this backup, so it is restored as it is.");
+        print_line("No WAL was archived after this backup, so it is restored as it is.");
         return backup_alone();
     };
     let bytes = backup.packed_bytes()?;
     check_free_space(dir, 2 * bytes)?;
     let store = open_store(backup, &scratch.0)?;
     let reached = log.apply(&store, goal)?;
-    print_line(&format!(
-        "With the log that follows it, the data has revision {}.",
-        store.revision()
-    ));
+    print_line(&format!("With the archived WAL, the data has revision {}.", store.revision()));
     Reached { time_ms: reached.time_ms.or(time_ms), ..reached }.check(arguments)?;
     let sizes = store.sizes();
     check_free_space(dir, sizes.live_bytes + sizes.history_bytes)?;
@@ -214,7 +211,7 @@ impl<'a> FetchedLog<'a> {
         apply_all()?;
         if let Some(time_ms) = last_change_ms {
             print_line(&format!(
-                "The last change of a key was at {}.",
+                "A key was last changed at {}.",
                 text::format_time(time_ms, Zone::Utc)
             ));
         }

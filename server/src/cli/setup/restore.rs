@@ -90,7 +90,7 @@ fn check_is_no_data_dir(from: &Location, config: &Config) -> anyhow::Result<()> 
     let Some(dir) = etcd_data::dir_around(path).filter(|_| !has_backups()) else { return Ok(()) };
     let member = format!("{}={}", config.name, config.initial_advertise_peer_urls[0]);
     bail!(
-        "{from} is no backup: it is part of a data directory, and the newest writes are only in the log \
+        "{from} is not a backup: it is part of a data directory, and the newest writes are only in the log \
          there. Nothing was changed. If it belongs to this machine's member, run kvd recover. Otherwise, \
          with its member stopped, this command copies all of its data:\n  \
          kvutl migrate --from {} --data-dir {} --initial-cluster {} --initial-cluster-token {} \
@@ -145,7 +145,7 @@ fn open_checked(
     check_free_space(data_dir, needed_bytes(bytes))?;
     match &installation.config.backup {
         None if installation.kind == Kind::Managed => {
-            print_line("This member makes no backups; --backup-to schedules them.");
+            print_line("This member makes no backups; set --backup-to to schedule them.");
         }
         Some(backup) if source.is_encrypted() && backup.recipients.is_none() => {
             print_line(
@@ -177,7 +177,9 @@ fn open_goal(
 }
 
 fn damaged(error: &dyn Display) -> anyhow::Error {
-    anyhow!("{error}\nNothing was changed. In the place of --backup-to, {OLDER_BACKUP_HINT}.")
+    anyhow!(
+        "{error}\nNothing was changed. If it came from a --backup-to target, {OLDER_BACKUP_HINT}."
+    )
 }
 
 /// Returns the options for S3 of a command that needs no member: those given, or those of this machine's.

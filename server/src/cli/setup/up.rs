@@ -105,8 +105,8 @@ async fn find_cluster(
     is_first: bool,
 ) -> anyhow::Result<Outcome> {
     print_line(&format!(
-        "This machine has no data. It joins the others, or {} founds a cluster when all have responded \
-         that they have none.",
+        "This machine has no data. It joins the others, or {} creates a cluster once all have confirmed that \
+         they have none either.",
         arguments.peers[0]
     ));
     let request = JoinRequest { may_add: true, ..JoinRequest::new(&token, config) };

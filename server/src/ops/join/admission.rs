@@ -56,7 +56,7 @@ fn wait(why: &str) -> NotAdmitted {
 
 impl From<Unavailable> for NotAdmitted {
     fn from(_: Unavailable) -> Self {
-        wait("the cluster has no leader, or is busy; most of its members must run")
+        wait("the cluster has no leader, or is busy; a majority of its members must be running")
     }
 }
 
@@ -362,7 +362,7 @@ fn check_distinct(member: &Member, request: &JoinRequest) -> Result<(), NotAdmit
     };
     Err(refused(format!(
         "the member {old} has the same {same}. If it has lost its data, run kvctl member replace \
-         {old} on another member, and use the line that it prints. To add a further member, give \
+         {old} on another member, and use the line that it prints. To add a separate member, give \
          another {option}"
     )))
 }
@@ -414,13 +414,13 @@ async fn change(replica: &Replica, change: Change) -> Result<(), NotAdmitted> {
             if !standby::current(&replica.store()).is_empty() =>
         {
             wait(
-                "another machine joins first; if that has failed, kvctl status shows it as a learner, and \
+                "another machine is still joining; if it has failed, kvctl status shows it as a learner, and \
              kvctl member remove removes it. If it shows only standbys, upgrade the voters: kvd 1.1 \
              counts standbys towards --max-learners",
             )
         }
         AdminError::Refused(ChangeError::TooManyLearners) => wait(
-            "another machine joins first; if that has failed, kvctl member list shows it as a \
+            "another machine is still joining; if it has failed, kvctl member list shows it as a \
              learner, and kvctl member remove removes it",
         ),
         AdminError::Refused(ChangeError::Unhealthy | ChangeError::NotEnoughStarted) => wait(

@@ -62,8 +62,8 @@ async fn set_peer_urls(replica: &Replica, id: u64, peer_urls: &[String]) -> bool
 /// from its messages.
 async fn take_over_peer_urls(replica: Replica, id: u64, peer_urls: Vec<String>) {
     tracing::warn!(
-        "the member list has {} for another member; this member takes it when that one has its new \
-         address there, or is removed",
+        "the member list has {} for another member; this member takes it over once the other has a \
+         new address or is removed",
         peer_urls.join(",")
     );
     set_peer_urls(&replica, id, &[format!("https://moving-{id:x}.invalid:2380")]).await;
@@ -107,7 +107,11 @@ pub(super) async fn finish_join(
             (Ok(()), _) => tracing::info!("this member has caught up and is a voter"),
             (Err(AdminError::Unavailable(Unavailable::Stopped)), _) => return,
             (Err(error), change) if reported.replace(error) != Some(error) => {
-                tracing::info!(?change, ?error, "the leader does not change the members yet");
+                tracing::info!(
+                    ?change,
+                    ?error,
+                    "the leader is not ready to change the membership yet"
+                );
             }
             (Err(_), _) => {}
         }

@@ -273,7 +273,7 @@ impl Replacer {
             return Ok(());
         }
         Err(wait(format!(
-            "{} is replaced first; if its machine is gone, run kvctl member remove {:x}",
+            "{} is being replaced first; if its machine is gone, run kvctl member remove {:x}",
             other.name, other.new_id
         )))
     }

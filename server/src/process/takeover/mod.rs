@@ -159,7 +159,7 @@ pub fn warn_of_database_of_etcd(data_dir: &DataDir) {
     if database.is_file() {
         tracing::warn!(
             "kvd does not read {}. If it is a backup, copying it there restores nothing: use kvd restore or \
-             kvutl snapshot restore. If an etcd has written it, disable the service of etcd. Then move it away",
+             kvutl snapshot restore. If etcd wrote it, disable etcd's service. Then move it away",
             database.display()
         );
     }
@@ -176,8 +176,8 @@ fn rollback_command(path: &Path, etcd_files: &Path) -> String {
 
 fn log_rollback_command(path: &Path, etcd_files: &Path) {
     tracing::warn!(
-        "the data of etcd was taken over, and its files are in {}. To go back to etcd, which does not have \
-         what is written from here on, stop kvd on all members and run on each `{}`",
+        "the data of etcd was taken over, and its files are in {}. To go back to etcd, losing \
+         everything written from now on, stop kvd on all members, and on each of them run `{}`",
         etcd_files.display(),
         rollback_command(path, etcd_files)
     );
@@ -222,7 +222,8 @@ pub fn takeover_error(path: &Path, error: &Error) -> anyhow::Error {
         path.display()
     );
     match error {
-        Error::InUse(_) | Error::NoSpace(_) | Error::Files(Fatal::Io { .. }) => anyhow!(why),
+        Error::Files(Fatal::Io { source, .. }) => io::Error::new(source.kind(), why).into(),
+        Error::InUse(_) | Error::NoSpace(_) => anyhow!(why),
         _ => PermanentFailure(why).into(),
     }
 }

@@ -5,8 +5,7 @@ use base::text;
 use super::{Finding, Severity, Topic};
 use crate::health::{Backups, Survey};
 
-const WHY: &str =
-    "after the loss of most members, what was written since the last backup may be gone";
+const WHY: &str = "if most members are lost, everything written since the last backup may be gone";
 
 /// Seconds by which a backup may be later than two intervals, for the time that it takes.
 const BACKUP_DELAY_SECONDS: f64 = 3600.0;
@@ -24,7 +23,7 @@ pub(super) fn failed_or_overdue(survey: &Survey) -> Vec<Finding> {
             backups.error.as_ref()?
         );
         let fix =
-            "repair the target of its --backup-to; the member tries again by itself, or at a restart";
+            "fix its --backup-to target; the member retries automatically, and when it restarts";
         Some(Finding::new(Severity::Warning, what, WHY, fix).notify("backup", Some(member)))
     });
     let overdue = states().find_map(|(_, backups)| {
@@ -71,12 +70,13 @@ pub(super) fn missing(survey: &Survey) -> Vec<Finding> {
     } else if reports.iter().any(|backups| backups.is_expected) {
         let what = "backups have ended: the members that made them were removed, or run without \
                     --backup-to";
-        let fix = "give a member --backup-to; if the end is intended: \0kvctl backups forget\0";
+        let fix =
+            "give a member --backup-to; if you stopped them on purpose: \0kvctl backups forget\0";
         Finding::new(Severity::Warning, what, WHY, fix).notify(Topic::BACKUPS_ENDED, None)
     } else {
-        let why = "kvctl undo takes back recent mistakes, but only a backup helps after the loss of most \
-                   members, or with a mistake that is older than the history";
-        let fix = "give a member --backup-to with a directory on another disk, or a bucket of S3 \
+        let why = "kvctl undo takes back recent mistakes, but you need a backup if most members are \
+                   lost, or if a mistake is older than the history";
+        let fix = "give a member --backup-to with a directory on another disk, or an S3 bucket \
                    (docs/operate/backups.md)";
         Finding::new(Severity::Advice, "no member makes backups", why, fix)
     };

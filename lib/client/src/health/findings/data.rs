@@ -163,7 +163,7 @@ pub(super) fn quota(survey: &Survey) -> Vec<Finding> {
     let size = |bytes: i64| humanize_bytes(bytes.cast_unsigned());
     let status = &answer.status;
     let what = format!(
-        "{percent} % of the quota are used: {} of {} at {}",
+        "{percent} % of the quota is used: {} of {} at {}",
         size(answer.counted_bytes()),
         size(status.db_size_quota),
         member.title()
@@ -236,7 +236,7 @@ pub(super) fn worn_disks(survey: &Survey) -> Vec<Finding> {
         let (wear, title) = (answer.wear()?, member.title());
         let is_worn = wear.written >= WORN_SHARE * wear.endurance?
             || wear.days_left().is_some_and(|days| days < WORN_DAYS_LEFT);
-        let what = format!("the card of {title} wears out: {wear}");
+        let what = format!("the card of {title} is wearing out: {wear}");
         let why = "a worn card becomes slow or read-only, or loses data";
         let commands = super::members::card_change(survey, member);
         let fix = format!("'\0kvctl top\0' shows what is written; for a new card: {commands}");

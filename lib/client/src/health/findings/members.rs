@@ -110,7 +110,7 @@ pub(super) fn separated_by_tls(survey: &Survey) -> Vec<Finding> {
             _ => format!("{title} has a leader, but TLS with {others} fails: {reason}"),
         };
         let why = "writes through a member fail while it cannot connect to the leader; the other \
-                   members run, and may have a leader";
+                   members are running, and may have a leader";
         let fix = format!(
             "check the clock of {title} (timedatectl), then the certificates; \0=kvctl status\0 on another \
              machine shows the other members"
@@ -173,9 +173,7 @@ pub(super) fn unresponsive(survey: &Survey) -> Vec<Finding> {
         let fix = match spare {
             // That machine may have the newer data, so it must not simply be replaced.
             _ if unreachable.cause.is_other_cluster => first,
-            None if survey.is_serving => {
-                "run \0=kvctl status\0 on the machine of a member".to_owned()
-            }
+            None if survey.is_serving => "run \0=kvctl status\0 on a member's machine".to_owned(),
             // Without a quorum, the members cannot be changed.
             None if !member.is_learner => {
                 format!(
@@ -207,8 +205,8 @@ pub(super) fn out_of_reach(survey: &Survey) -> Vec<Finding> {
         let fix = match cause.server_time.is_some() || cause.is_tls_failure {
             true => &cause.advice,
             false => {
-                "add an address that reaches it to --endpoints, or run this command on the machine \
-                      of a member; if that fails too, check its firewall and its --advertise-client-urls"
+                "add an address that reaches it to --endpoints, or run this command on a \
+                      member's machine; if that fails too, check its firewall and its --advertise-client-urls"
             }
         };
         Some(Finding::new(Severity::Warning, what, why, fix))
@@ -324,8 +322,8 @@ pub(super) fn cut_off(survey: &Survey) -> Vec<Finding> {
         let why = "writes through this member fail, and it does not count towards the quorum";
         let fix = format!(
             "check that it reaches {} and the other members at their peer URLs, which '\0kvctl \
-             member list\0' shows, and that no firewall keeps them from reaching it; the logs of the \
-             members have the errors",
+             member list\0' shows, and that no firewall keeps them from reaching it; see the members' logs \
+             for the errors",
             leader.title()
         );
         let finding = Finding::new(Severity::Urgent, what, why, fix);
@@ -342,7 +340,7 @@ pub(super) fn unmatched_endpoints(survey: &Survey) -> Vec<Finding> {
             "no member answers at the endpoint {}: {}",
             unmatched.endpoint, unmatched.cause.reason
         );
-        let why = "commands lose time with it, and have one endpoint less to fail over to";
+        let why = "it slows commands down, and leaves one endpoint fewer to fail over to";
         Finding::new(Severity::Warning, what, why, &unmatched.cause.advice)
     };
     endpoints.map(to_finding).collect()
@@ -475,8 +473,8 @@ pub(super) fn failed_notifications(survey: &Survey) -> Vec<Finding> {
     let to_finding = |(member, answer): (&Member, &MemberAnswer)| {
         let reason = answer.metrics.as_ref().ok()?.notify_error.as_ref()?;
         let what = format!("{} cannot send a notification: {reason}", member.title());
-        let why = "problems of the cluster may go unnoticed";
-        let fix = "check the URL in its --notify, and the server there; the member tries again";
+        let why = "problems in the cluster may go unnoticed";
+        let fix = "check its --notify URL and the server behind it; the member keeps retrying";
         Some(Finding::new(Severity::Warning, what, why, fix).notify("notify", Some(member)))
     };
     survey.answering().filter_map(to_finding).collect()
@@ -488,8 +486,8 @@ pub(super) fn forced_new_clusters(survey: &Survey) -> Vec<Finding> {
     };
     let to_finding = |(member, _): (&Member, &MemberAnswer)| {
         let what = format!("{} runs with --force-new-cluster", member.title());
-        let why = "the option is for one start: left in the settings, it does not act in the next \
-                   emergency, and it removes the other members after a restore";
+        let why = "the option is meant for a single start: if it stays in the settings, it will have no effect in the \
+                   next emergency, and will remove the other members after a restore";
         let fix = "remove it from the flags, the variables and the config file of that member, and \
                    restart the member";
         Finding::new(Severity::Warning, what, why, fix)

@@ -22,7 +22,7 @@ pub(super) fn changed_addresses(survey: &Survey) -> Vec<Finding> {
         let others = || survey.members.iter().filter(|it| it.id != member.id && !it.is_learner);
         if others().any(|other| !survey.is_running(other)) {
             fix += "; if the other machines have new addresses too, run \0sudo kvd init --peers \
-                    ADDRESS,ADDRESS,ADDRESS\0 on each instead, with the new addresses of all";
+                    ADDRESS,ADDRESS,ADDRESS\0 on each instead, listing all the new addresses";
         }
         Some(Finding::new(Severity::Urgent, what, why, fix).notify(Topic::AWAY, Some(member)))
     };

@@ -90,7 +90,7 @@ pub(super) fn other_certificates(survey: &Survey) -> Vec<Finding> {
             "--cacert"
         };
         let what = format!("the CA certificate in {option}, {}, {}", last.subject, when(last.ends));
-        let why = "when it has expired, all certificates that it signed are rejected";
+        let why = "once it expires, every certificate that it signed is rejected";
         let fix = "create a new CA, add its certificate to the files of --trusted-ca-file and \
                    --cacert beside the old one, and sign new certificates with it";
         findings.push(Finding::new(severity, what, why, fix).notify("ca-certificate", None));

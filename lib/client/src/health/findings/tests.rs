@@ -253,7 +253,7 @@ fn exceeded_quotas_are_reported() {
     assert_eq!(survey.findings(), []);
     etcd(&mut survey);
     let found = survey.findings();
-    assert_eq!(found[0].what, "92 % of the quota are used: 2.0 GB of 2.1 GB at n3");
+    assert_eq!(found[0].what, "92 % of the quota is used: 2.0 GB of 2.1 GB at n3");
     assert!(found[0].fix.starts_with("kvctl defrag --cluster; "), "{found:#?}");
     assert_eq!(found[1].what, "n1 uses only 84 MB of its database file of 2.0 GB");
     assert!(
@@ -439,7 +439,7 @@ fn a_card_is_worn_by_its_total_or_by_its_rate() {
             let answer = survey.members[1].answer.as_mut().unwrap();
             answer.metrics.as_mut().unwrap().wear = Some(wear);
         };
-        let what = format!("the card of n2 wears out: {text}");
+        let what = format!("the card of n2 is wearing out: {text}");
         expect_finding(worn, Severity::Warning, &what, "kvctl member remove 2");
     }
 }

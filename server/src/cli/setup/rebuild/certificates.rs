@@ -135,8 +135,8 @@ impl Certificates {
         if !self.lost.is_empty() {
             let commands: Vec<String> = self.lost.iter().map(Certificate::issue_command).collect();
             paragraphs.push(format!(
-                "This machine does not have the CA of these certificates, so they stop working. Issue \
-                 again those that you still need:\n  {}",
+                "This machine does not have the CA of these certificates, so they stop working. Reissue \
+                 the ones that you still need:\n  {}",
                 commands.join("\n  ")
             ));
         }

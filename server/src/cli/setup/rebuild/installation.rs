@@ -195,7 +195,7 @@ impl Installation {
             Kind::Managed => return init::run(arguments, &Machine::examine(arguments)?),
             Kind::Service => {
                 systemctl(&["start", "kvd"]).context(
-                    "the data is in place, but kvd does not start; journalctl -u kvd says why",
+                    "the data is in place, but kvd does not start; see journalctl -u kvd for the reason",
                 )?;
                 format!("{name} is running as its only member. {by_hand}")
             }

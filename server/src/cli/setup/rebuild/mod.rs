@@ -105,7 +105,7 @@ impl Plan {
         let bumped = WithBumpedRevision::new(data, self.new_revision());
         let new = WithNewMembership::new(&bumped, &cluster).with_records(records);
 
-        print_line("Writing the data of the new cluster.");
+        print_line("Writing the new cluster's data.");
         let keys = files::build(installation, &new, &cluster, old).map_err(|error| {
             anyhow!("{error:#}. The member is stopped, and its data is unchanged")
         })?;
@@ -116,7 +116,7 @@ impl Plan {
         }
         if let Some(aside) = files::swap(installation.data_dir(), aside_prefix)? {
             let aside = quoted(&aside);
-            print_line(&format!("The data of the old member is in {aside}. kvd does not use it."));
+            print_line(&format!("The old member's data is in {aside}. kvd does not use it."));
         }
         installation.write_settings()?;
         Ok(keys)

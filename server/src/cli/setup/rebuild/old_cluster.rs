@@ -117,8 +117,8 @@ impl OldCluster {
             let names: Vec<&str> = running.map(|peer| peer.name.as_str()).collect();
             bail!(
                 "the cluster still has a quorum (running: {}), so it needs no recovery. Nothing was changed. \
-                 kvctl doctor says how to replace a member that has failed. To give that cluster up all the \
-                 same, stop its members first",
+                 kvctl doctor says how to replace a member that has failed. To abandon that cluster \
+                 anyway, stop its members first",
                 names.join(", ")
             );
         }

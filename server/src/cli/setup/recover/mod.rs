@@ -151,7 +151,9 @@ fn ask() -> anyhow::Result<()> {
         Some(true) => Ok(()),
         Some(false) => bail!("nothing was changed"),
         None => {
-            bail!("there is no terminal to ask in, so nothing was changed; add --yes to go ahead")
+            bail!(
+                "there is no terminal to ask for confirmation, so nothing was changed; add --yes to go ahead"
+            )
         }
     }
 }

@@ -29,7 +29,7 @@ pub(super) fn print_data(identity: Identity, state: &NewestState, cluster: &OldC
     for peer in cluster.peers.iter().filter(|peer| !peer.is_own) {
         let answer = match peer.answer {
             Answer::None => "does not respond".to_owned(),
-            Answer::Unknown => "is running, but does not tell this command what it has".to_owned(),
+            Answer::Unknown => "is running, but does not report what data it has".to_owned(),
             Answer::Damaged { revision } => {
                 format!("has damaged files, readable up to revision {revision}")
             }
