@@ -101,7 +101,7 @@ guides!(
     rke2_servers "rke2",
     upgrade "upgrade#Upgrade the binary",
     kubeadm_upgrade "upgrade#Upgrade kubeadm's pods",
-    release_before "upgrade#Downgrade",
+    release_before "recovery-by-hand#Go back to a build from before 1.0",
     monitoring "monitoring#At the command line",
     backup "recovery-by-hand#Backup and restore" then "recovery-by-hand#Add the other members",
     dead_member "recovery-by-hand#A member is dead",
