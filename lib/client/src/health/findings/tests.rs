@@ -257,7 +257,7 @@ fn exceeded_quotas_are_reported() {
     assert!(found[0].fix.starts_with("kvctl defrag --cluster; "), "{found:#?}");
     assert_eq!(found[1].what, "n1 uses only 84 MB of its database file of 2.0 GB");
     assert!(
-        found[1].fix.starts_with("kvctl --endpoints http://10.0.0.1:2379 defrag"),
+        found[1].fix.starts_with("kvctl --endpoints=http://10.0.0.1:2379 defrag"),
         "{found:#?}"
     );
 }
