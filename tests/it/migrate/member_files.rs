@@ -98,7 +98,10 @@ async fn every_path_into_a_data_directory_gives_all_its_writes() {
         for path in files.iter().map(String::as_str).chain(others) {
             expect_keys_of(RESTORE, path, dir, ALL);
             let output = work_dir.refused("a", "a", &format!("restore {path}"));
-            assert!(output.contains("is no backup") && !dir.join("a").exists(), "{path}: {output}");
+            assert!(
+                output.contains("is not a backup") && !dir.join("a").exists(),
+                "{path}: {output}"
+            );
         }
         let output = work_dir.refused("a", "a", "restore split.db");
         assert!(succeed(&proposed_arguments(&output), dir).contains(ALL), "{output}");
