@@ -95,40 +95,40 @@ impl RaftDriver {
         let mut known = None;
         loop {
             tokio::select! {
-                            // Poll rare events first, or client requests would starve them.
-                            biased;
-                            changed = server_metrics.changed() => {
-                                changed.context("consensus stopped")?;
-                                let seen = leadership(&server_metrics.borrow_and_update());
-                                if known.replace(seen) != Some(seen) {
-                                    // openraft would wake up for heartbeats even if there is no member to receive them.
-                                    self.raft.runtime_config().heartbeat(!self.is_alone());
-                                    self.refresh_leader().await?;
-                                    fire_within(tick.as_mut(), interval);
-                                }
-                            }
-                            () = liveness.wait_new_leader() => {
-                                self.refresh_leader().await?;
-                                fire_within(tick.as_mut(), interval);
-                            }
-                            Some(proposal) = retries.recv() => {
-                                self.proposals.push(proposal);
-                                fire_within(tick.as_mut(), interval);
-                            }
-                            () = &mut tick => {
-                                // Read before the tick, which then handles whatever has settled the member.
-            let was_settled = self.is_settled();
-                                self.tick(tick.deadline().elapsed() > interval).await?;
-                                tick.as_mut().reset(self.next_tick(interval, was_settled));
-                            }
-                            Ok(()) = purge.changed() => {
-                                let upto = *purge.borrow_and_update();
-                                self.purge(upto).await?;
-                            }
-                            Ok(()) = snapshot_requests.changed() => self.raft.trigger().snapshot().await?,
-                            _ = stop.wait_for(|stop| *stop) => break,
-                            1.. = requests.recv_many(&mut batches, BATCHES_MAX) => self.serve(&mut batches).await?,
-                        }
+                // Poll rare events first, or client requests would starve them.
+                biased;
+                changed = server_metrics.changed() => {
+                    changed.context("consensus stopped")?;
+                    let seen = leadership(&server_metrics.borrow_and_update());
+                    if known.replace(seen) != Some(seen) {
+                        // openraft would wake up for heartbeats even if there is no member to receive them.
+                        self.raft.runtime_config().heartbeat(!self.is_alone());
+                        self.refresh_leader().await?;
+                        fire_within(tick.as_mut(), interval);
+                    }
+                }
+                () = liveness.wait_new_leader() => {
+                    self.refresh_leader().await?;
+                    fire_within(tick.as_mut(), interval);
+                }
+                Some(proposal) = retries.recv() => {
+                    self.proposals.push(proposal);
+                    fire_within(tick.as_mut(), interval);
+                }
+                () = &mut tick => {
+                    // Read before the tick, which then handles whatever has settled the member.
+                    let was_settled = self.is_settled();
+                    self.tick(tick.deadline().elapsed() > interval).await?;
+                    tick.as_mut().reset(self.next_tick(interval, was_settled));
+                }
+                Ok(()) = purge.changed() => {
+                    let upto = *purge.borrow_and_update();
+                    self.purge(upto).await?;
+                }
+                Ok(()) = snapshot_requests.changed() => self.raft.trigger().snapshot().await?,
+                _ = stop.wait_for(|stop| *stop) => break,
+                1.. = requests.recv_many(&mut batches, BATCHES_MAX) => self.serve(&mut batches).await?,
+            }
         }
         shutdown(&self.raft).await
     }
