@@ -61,7 +61,10 @@ impl OneRow {
         image::check_support()?;
         let dir = tempfile::Builder::new().prefix("kvjepsen-").tempdir()?;
         let image = Image::create(dir.path(), "disk", IMAGE_MIB)?;
-        let mut options = NodeOptions::new(Target::Kvd).dir(image.mount());
+        // The history is meant to keep every version, and the counters cannot tell its writes from
+        // those of the checkpoint.
+        let mut options =
+            NodeOptions::new(Target::Kvd).dir(image.mount()).arg("--history-retention=0");
         options.program = self.program.clone();
         let mut node = Node::prepare(options)?;
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
