@@ -80,6 +80,31 @@ eventually prints value kvctl --endpoints https://10.0.0.1:2379 get key
 }
 
 #[test]
+fn members_on_one_machine_share_a_port_at_different_addresses() {
+    let script = r#"
+ip address add 10.0.0.2/24 dev eth0
+serves() {
+  local pki=/mnt/m$1/pki
+  kvctl --endpoints https://10.0.0.$1:2379 --cacert $pki/ca.crt --cert $pki/client.crt \
+    --key $pki/client.key put key value &>output
+}
+
+# Each is set up while the other is not listening, which also happens when they start at once.
+for n in 1 2; do
+  kvd init --foreground --name m$n --data-dir /mnt/m$n --address 10.0.0.$n &>m$n.log &
+  eventually serves $n
+  kill -9 $!; wait
+done
+
+for n in 1 2; do
+  kvd --config-file /mnt/m$n/kvd.yaml &>m$n.log &
+  eventually serves $n
+done
+"#;
+    run_on_own_machine(&format!("{ETHERNET}{script}"));
+}
+
+#[test]
 fn doctor_names_a_changed_address_and_the_command_for_it() {
     let script = r#"
 start kvd init

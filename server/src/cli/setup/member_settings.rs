@@ -1,7 +1,7 @@
 //! The settings that `kvd init` and `kvd join` write: those that the member has had, those on the
 //! command line, and the addresses and certificates.
 
-use std::net::{Ipv4Addr, TcpListener};
+use std::net::Ipv4Addr;
 use std::path::Path;
 
 use anyhow::ensure;
@@ -53,10 +53,9 @@ pub(super) fn was_given(machine: &Machine, address: &Address) -> bool {
 fn listen_client_urls(machine: &Machine, listen: &Address) -> String {
     let loopback = Address::of_ip(Ipv4Addr::LOCALHOST.into(), Some(listen.port));
     let is_lan_only = listen.ip().is_some_and(|ip| !ip.is_loopback() && !ip.is_unspecified());
-    // Further members on this machine may use the same port at other addresses.
-    let is_available =
-        || machine.is_system_wide || TcpListener::bind((Ipv4Addr::LOCALHOST, listen.port)).is_ok();
-    match is_lan_only && is_available() {
+    // Further members on this machine may use the same port at other addresses, and only one can have
+    // it at 127.0.0.1.
+    match is_lan_only && machine.is_system_wide {
         true => format!("{},{}", listen.client_url(), loopback.client_url()),
         false => listen.client_url(),
     }
