@@ -160,6 +160,11 @@ impl Member {
         let _ = self.process.wait();
     }
 
+    /// Makes the member fall silent without refusing connections, like a machine without power.
+    pub(crate) fn pause(&self) {
+        kill_process(Pid::from_child(&self.process), Signal::STOP).unwrap();
+    }
+
     pub(crate) fn try_kvctl(&self, line: &str) -> Output {
         let mut command = Command::new(workspace_binary("kvctl").unwrap());
         command.arg(format!("--endpoints=https://{}", self.address));
@@ -271,7 +276,7 @@ fn a_member_is_replaced_whether_it_runs_or_not() {
     a.kvctl("put key value");
 
     // A new machine with the name of one that hangs.
-    kill_process(Pid::from_child(&c.process), Signal::STOP).unwrap();
+    c.pause();
     let c = work_dir.set_up("c", "new-c", &free_address(), &a.join_command("member replace c"));
     a.wait_for_voters(&[&a, &b, &c]);
     // A new disk in the same machine.

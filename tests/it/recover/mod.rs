@@ -106,6 +106,18 @@ fn a_survivor_becomes_a_new_cluster_once_the_old_one_has_no_quorum() {
 }
 
 #[test]
+fn a_survivor_can_be_recovered_right_after_the_others_have_fallen_silent() {
+    let work_dir = WorkDir::new();
+    let [a, b, c] = work_dir.start_three();
+    a.kvctl("put key value");
+    b.pause();
+    c.pause();
+
+    let report = check(&work_dir, "a").unwrap();
+    assert!(report.contains("This data can be recovered"), "{report}");
+}
+
+#[test]
 fn a_damaged_wal_is_named_together_with_the_backup_that_has_the_rest() {
     let work_dir = WorkDir::new();
     fs::create_dir(work_dir.path().join("backups")).unwrap();

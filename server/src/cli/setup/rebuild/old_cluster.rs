@@ -79,8 +79,10 @@ impl OldCluster {
     ) -> anyhow::Result<Self> {
         let deadline = Instant::now() + config.election_timeout * STALE_LEADER_TIMEOUTS;
         loop {
+            // Running members answer at the start of a round, which a silent machine prolongs by seconds.
+            let is_last_round = Instant::now() > deadline;
             let cluster = Self::ask(config, own, members)?;
-            if !cluster.has_leader() || cluster.has_majority() || Instant::now() > deadline {
+            if !cluster.has_leader() || cluster.has_majority() || is_last_round {
                 return Ok(cluster);
             }
             std::thread::sleep(config.election_timeout / 2);
