@@ -152,7 +152,7 @@ fn directories_and_ports_are_checked() {
     expect_finding(
         dir,
         &with(&[format!("--data-dir={}", etcd.display())]),
-        "problem: --data-dir: cannot take over the data of etcd in DIR/etcd",
+        "problem: --data-dir: cannot take over etcd's data in DIR/etcd",
     );
     expect_finding(
         dir,

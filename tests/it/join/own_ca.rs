@@ -99,5 +99,5 @@ fn init_beside_the_data_of_etcd_prints_the_command_that_keeps_it() {
     );
     let a = work_dir.init("a", "");
     assert_eq!(a.kvctl("get key --print-value-only"), "of-etcd");
-    assert!(!a.output().contains("has the data of etcd"));
+    assert!(!a.output().contains("contains etcd's data"));
 }

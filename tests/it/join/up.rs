@@ -49,7 +49,7 @@ fn the_first_machine_founds_a_cluster_only_if_all_have_no_data() {
     wait_for_line(&a, &silent);
     let mut c = machines.up(2, " --arbiter");
     a.wait_for_voters(&[&a, &b, &c]);
-    wait_for_line(&a, "founds an empty cluster");
+    wait_for_line(&a, "creates an empty cluster");
     assert!(
         fs::read_to_string(c.data_dir.join("kvd.yaml")).unwrap().contains("leader-priority: -1")
     );

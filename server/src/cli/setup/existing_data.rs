@@ -122,7 +122,7 @@ fn directory_notice(machine: &Machine, dir: &Path) -> Option<String> {
              move it to kvd.service, where kvd init adopts it."
         )),
         Err(DataDirError::Etcd { .. }) => Some(format!(
-            "{from} has the data of etcd, and this command creates an empty cluster. To keep that data, stop \
+            "{from} contains etcd's data, and this command creates an empty cluster. To keep that data, stop \
              etcd's clients, then stop etcd on every machine, and run this before kvd init:\n\n  \
              {}\n\n\
              docs/start/from-etcd.md has the full procedure.",

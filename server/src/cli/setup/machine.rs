@@ -107,7 +107,7 @@ impl Machine {
         };
         let identity = match DataDir::read_identity(&data_dir) {
             Err(DataDirError::Etcd { .. }) => bail!(
-                "{} has the data of etcd; start kvd on it once, which converts it, and repeat this \
+                "{} contains etcd's data; start kvd on it once, which converts it, and repeat this \
                  command",
                 data_dir.display()
             ),

@@ -81,13 +81,13 @@ pub(super) fn run(arguments: &Arguments, mut machine: Machine) -> anyhow::Result
             member_settings::repair_by_default(&mut settings);
             let mut installation = Installation::find(arguments, &machine)?;
             let keys = restore::replace_data(arguments, &mut installation, backup)?;
-            start(&machine, &settings, &format!("founds a cluster with the backup (keys: {keys})"))
+            start(&machine, &settings, &format!("creates a cluster with the backup (keys: {keys})"))
         }
         (Some(_), None) => {
             check_never_started(&machine.pki_dir(), &machine.name)?;
             member_settings::repair_by_default(&mut settings);
             set(&mut settings, "initial-cluster-token", init::new_cluster_token());
-            start(&machine, &settings, "founds an empty cluster")
+            start(&machine, &settings, "creates an empty cluster")
         }
     }
 }

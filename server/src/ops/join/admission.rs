@@ -162,7 +162,7 @@ impl Admitter {
                         peer_url,
                     });
                     if !presented_token.save(&self.replica).await? {
-                        return Err(wait("another machine joins first"));
+                        return Err(wait("another machine is joining"));
                     }
                 }
                 Err(JoinResponse::UseToken(token.to_string()).into())
@@ -403,7 +403,7 @@ async fn use_token(
     token.record.used_by.push(used);
     match token.save(replica).await? {
         true => Ok(member_id),
-        false => Err(wait("another machine joins first")),
+        false => Err(wait("another machine is joining")),
     }
 }
 

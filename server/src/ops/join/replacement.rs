@@ -168,7 +168,7 @@ impl Replacer {
         }
         let is_recorded = record.value.as_ref().is_some_and(|it| it.old_id == request.member_id);
         if !is_recorded && !record.swap(&self.replica, Some(&replacement)).await? {
-            return Err(wait("another member is replaced first"));
+            return Err(wait("another member is still being replaced"));
         }
 
         self.carry_out(&replacement).await?;

@@ -216,7 +216,7 @@ fn check_may_follow(own: &Offer, reply: &Reply) -> Result<(), String> {
     }
     if own.last > winner.last {
         return Err(format!(
-            "this member has a newer log of etcd than the one that {} converted, so the converted data may \
+            "this member's etcd left a newer log than the one that {} converted, so the converted data may \
              lack acknowledged writes. Nothing was changed here. To keep those writes, and lose any that kvd \
              has taken since, stop kvd on each member that has a directory member.etcd-N, run the rollback \
              command from its log, start etcd everywhere, and switch again. To keep kvd's data instead, \

@@ -127,7 +127,7 @@ fn convert(
     replacement: &Replacement,
     path: &Path,
 ) -> Result<Option<Box<dyn Any>>, Error> {
-    tracing::info!(data_dir = %path.display(), "converting the data of etcd");
+    tracing::info!(data_dir = %path.display(), "converting etcd's data");
     let (builder, cluster) = (replacement.builder(), winner.initial_members()?);
     let SourceData { rows, bytes, lock, .. } = data.read()?;
     check_free_space(path, needed_bytes(bytes))?;
@@ -138,7 +138,7 @@ fn convert(
     tracing::info!(
         keys = store.sizes().keys,
         revision = store.revision(),
-        "the data of etcd was converted"
+        "etcd's data was converted"
     );
     Ok(lock)
 }
@@ -176,7 +176,7 @@ fn rollback_command(path: &Path, etcd_files: &Path) -> String {
 
 fn log_rollback_command(path: &Path, etcd_files: &Path) {
     tracing::warn!(
-        "the data of etcd was taken over, and its files are in {}. To go back to etcd, losing \
+        "etcd's data was taken over, and its files are in {}. To go back to etcd, losing \
          everything written from now on, stop kvd on all members, and on each of them run `{}`",
         etcd_files.display(),
         rollback_command(path, etcd_files)
@@ -196,7 +196,7 @@ impl Progress {
             self.next = now + PROGRESS_INTERVAL;
             match step {
                 InitProgress::Saved(bytes) => {
-                    tracing::info!(bytes, total = self.total, "converting the data of etcd");
+                    tracing::info!(bytes, total = self.total, "converting etcd's data");
                 }
                 InitProgress::Loading => tracing::info!("verifying the converted data"),
             }
@@ -217,10 +217,8 @@ pub fn takeover_error(path: &Path, error: &Error) -> anyhow::Error {
         ),
         other => other.to_string(),
     };
-    let why = format!(
-        "cannot take over the data of etcd in {}, which is unchanged: {cause}",
-        path.display()
-    );
+    let why =
+        format!("cannot take over etcd's data in {}, which is unchanged: {cause}", path.display());
     match error {
         Error::Files(Fatal::Io { source, .. }) => io::Error::new(source.kind(), why).into(),
         Error::InUse(_) | Error::NoSpace(_) => anyhow!(why),

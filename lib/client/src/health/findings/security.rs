@@ -53,7 +53,7 @@ pub(super) fn member_certificates(survey: &Survey) -> Vec<Finding> {
             ),
         };
         let fix = match (lifetime, is_peer) {
-            (Some(_), _) => "the member has not renewed it; its log says why",
+            (Some(_), _) => "the member has not renewed it; see its log for the reason",
             (None, false) => {
                 "write a new one to its --cert-file and --key-file, which the member reloads by \
                  itself (kubeadm: kubeadm certs renew etcd-server)"

@@ -92,7 +92,7 @@ fn rehearse(context: &mut PreflightContext<'_>) -> Result<(), Error> {
     let is_alone = member.offer.members.len() == 1;
     let when = if is_alone { "" } else { " once it has replaced etcd on all members" };
     let summary = format!(
-        "{} has the data of etcd, which kvd converts{when}: {} (keys: {}, revision: {}). That needs {} of \
+        "{} contains etcd's data, which kvd converts{when}: {} (keys: {}, revision: {}). That needs {} of \
          free disk space",
         config.data_dir.display(),
         text::humanize_bytes(member.bytes),
