@@ -57,10 +57,10 @@ fn a_restore_gives_the_requested_moment_or_says_why_not() {
         ("a@1:2 b@2:3", "", None, "choose one with --cluster"),
         ("a@1:2 b@2:3", "--time 2020-01-03", None, "choose one with --cluster"),
         ("a@1:2 b@2:3", "--revision 3", None, "choose one with --cluster"),
-        ("a@1:2 b@2:3", "--cluster a", Some(2), "This one belongs to a"),
+        ("a@1:2 b@2:3", "--cluster a", Some(2), "The chosen backup belongs to a"),
         ("a@1:2 b@2:3", "--cluster c", None, "has no backup of c"),
-        (restored, "", Some(4), "This one belongs to b"),
-        (restored, "--time 2020-01-03", Some(3), "This one belongs to a"),
+        (restored, "", Some(4), "The chosen backup belongs to b"),
+        (restored, "--time 2020-01-03", Some(3), "The chosen backup belongs to a"),
         (restored, "--revision 2 --bump-revision", Some(2_000_000_004), "revision 2000000004"),
         // The old cluster has gone on beside a restored copy.
         ("a@1:2 a@5:3 b@4:1000000004", "", None, "choose one with --cluster"),

@@ -115,6 +115,7 @@ fn a_survivor_can_be_recovered_right_after_the_others_have_fallen_silent() {
 
     let report = check(&work_dir, "a").unwrap();
     assert!(report.contains("This data can be recovered"), "{report}");
+    assert!(report.contains("there will be two clusters"), "{report}");
 }
 
 #[test]

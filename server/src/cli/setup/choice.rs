@@ -48,7 +48,9 @@ pub(super) fn choose(
     })?;
     if has_several {
         let id = chosen.file.cluster_id;
-        print_line(&format!("{from} has backups of several clusters. This one belongs to {id:x}."));
+        print_line(&format!(
+            "{from} has backups of several clusters. The chosen backup belongs to {id:x}."
+        ));
     }
     Ok(chosen)
 }

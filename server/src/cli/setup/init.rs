@@ -135,8 +135,8 @@ fn steps_without_quorum(machine: &Machine) -> String {
         (false, false) => format!(" --foreground --data-dir {}", quoted(&machine.data_dir)),
     };
     format!(
-        "The member is waiting for a leader. It will not find one if the other machines have new \
-         addresses too. In that case, press Ctrl-C and run this on every machine, listing all the new addresses:\n\n  \
+        "If the cluster has other members, and they have new addresses too, this one will not find a \
+         leader. In that case, press Ctrl-C and run this on every machine, listing all the new addresses:\n\n  \
          {sudo}kvd init{options} --peers ADDRESS,ADDRESS,ADDRESS\n\n\
          This needs no quorum, and loses no data (docs/operate/machines.md)."
     )

@@ -47,8 +47,8 @@ pub(super) fn ask_to_set_aside(
     let stop = if machine.is_service_running() { "stops that member and " } else { "" };
     print_line(&format!(
         "This machine has the data of another cluster: member {:x} of cluster {:x}{}.\n\
-         Joining {stop}moves the data to {}. The cluster that you join inherits only its certificate revocations; \
-         kvd recover --check shows what it holds.",
+         Joining {stop}moves the data to {}. The cluster that you join inherits only the old certificate revocations; \
+         kvd recover --check shows what the old data holds.",
         old.member_id,
         old.cluster_id,
         age.unwrap_or_default(),

@@ -502,7 +502,7 @@ pub(super) fn even_number(survey: &Survey) -> Vec<Finding> {
     }
     let what = format!("an even number of voting members: {count}");
     let why = match count {
-        2 => "if either fails, all writes fail: a single member is safer".to_owned(),
+        2 => "if either fails, all writes fail, so two are less available than one".to_owned(),
         _ => format!(
             "{count} members tolerate no more failures than {}, and one more machine can fail",
             count - 1

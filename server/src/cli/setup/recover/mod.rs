@@ -144,9 +144,6 @@ fn check_successor(
 }
 
 fn ask() -> anyhow::Result<()> {
-    print_line(
-        "If a majority of the old members comes back, there will be two clusters that both accept writes.",
-    );
     match confirm("Create a new cluster from this machine's data?") {
         Some(true) => Ok(()),
         Some(false) => bail!("nothing was changed"),

@@ -55,6 +55,9 @@ pub(super) fn print_losses(state: &NewestState, cluster: &OldCluster) {
              kvd recover --check on each, and use the one whose last entry has the highest term, and then the \
              highest number.",
         );
+        print_line(
+            "If a majority of the old members comes back, there will be two clusters that both accept writes.",
+        );
     }
     print_line("The history for kvctl undo starts again.");
 }
