@@ -168,7 +168,8 @@ back_on_etcd() { # HOW-MANY
 # Kills the etcd pod, and damages a recent record of its WAL before the kubelet can start it again.
 damage_pod() { # MACHINE
   local marker=marker-$RANDOM-$RANDOM
-  until_true "$1" "kvctl put /damaged $marker && kvctl put /later value"
+  # The trailer of a sector may split one copy of the marker, but not both.
+  until_true "$1" "kvctl put /damaged $marker$marker && kvctl put /later value"
   on "$1" "pkill -STOP -x kubelet; pkill -KILL -x etcd; while pgrep -x etcd; do sleep 0.1; done
     IFS=: read -r file offset _ < <(grep -abHo $marker /var/lib/etcd/member/wal/*.wal)
     printf rot | dd of=\$file bs=1 seek=\$offset conv=notrunc,fsync status=none
