@@ -1,5 +1,5 @@
 //! Compares the decoder with the fixtures of the published Go modules, which have each type with all its fields
-//! as protobuf and as JSON. `go run -C lib/kube/schema .` puts these modules into Go's cache.
+//! as protobuf and as JSON. `tests/go/build kubernetes-1.38` puts these modules into Go's cache.
 #[path = "../../../tests/src/skips.rs"]
 pub mod skips;
 
