@@ -23,7 +23,7 @@ pub fn message(kind: u8, bytes: &[u8]) {
         3 => {
             round_trip(bytes, wire::to_transfer, |it| wire::transfer(peer::Identity::default(), it))
         }
-        4 => round_trip(bytes, |it| wire::to_appended(it, &heartbeat()), wire::appended),
+        4 => appended(bytes),
         5 => round_trip(bytes, wire::to_replicated, wire::replicated),
         6 => piece(bytes),
         7 => propose(bytes),
@@ -57,6 +57,18 @@ fn append(bytes: &[u8]) {
     let encoded = wire::append(peer::Identity::default(), &request, None);
     let decoded = wire::to_append(encoded).expect("what is said can be read");
     assert_eq!(decoded.entries.len(), request.entries.len());
+}
+
+fn appended(bytes: &[u8]) {
+    let Ok(message) = peer::AppendResponse::decode(bytes) else { return };
+    let read = |message| wire::to_appended(message, &heartbeat());
+    match message.result {
+        // A member stores a whole request or none of it, so this result has no encoder.
+        Some(peer::append_response::Result::Partly(id)) => {
+            assert_eq!(read(message), Ok(Ok(wire::to_log_id(Some(id)))));
+        }
+        _ => round_trip(bytes, read, wire::appended),
+    }
 }
 
 /// The request that a fuzzed response answers.
