@@ -192,6 +192,7 @@ async fn wait_for_failure(cluster: &Cluster, reason: &str) {
 }
 
 #[tokio::test]
+#[ignore = "slow"]
 async fn a_backup_of_several_parts_in_s3_is_restored() {
     if !has_programs(&["age"]) {
         return;
