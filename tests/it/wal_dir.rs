@@ -75,7 +75,8 @@ async fn a_repaired_log_stays_in_wal_dir() {
         let segment = log.join(folder).join("00000001.wal");
         let mut bytes = fs::read(&segment).unwrap();
         let at = bytes.windows(60).position(|it| *it == key.as_bytes()[..60]).unwrap();
-        bytes[at] ^= 0x10;
+        // The first byte may belong to a sector's trailer, and match by chance.
+        bytes[at + 30] ^= 0x10;
         fs::write(&segment, &bytes).unwrap();
 
         let repair = kvutl(&["repair", node.data_dir().to_str().unwrap()], &log);

@@ -12,6 +12,7 @@ use harness::Target;
 use serde_json::Value;
 
 use crate::join::{Member, WorkDir, wait};
+use crate::repair::offset_inside_value;
 
 const BUMP: i64 = 1_000_000_000;
 
@@ -46,8 +47,8 @@ fn damage_wal(data_dir: &Path, letter: u8) {
     for file in fs::read_dir(data_dir.join("member/wal")).unwrap() {
         let path = file.unwrap().path();
         let mut bytes = fs::read(&path).unwrap();
-        if let Some(start) = bytes.windows(60).take(1 << 20).position(|it| it == [letter; 60]) {
-            bytes[start + 1000] ^= 1;
+        if let Some(offset) = offset_inside_value(&bytes, &[letter; 60]) {
+            bytes[offset] ^= 1;
             return fs::write(path, bytes).unwrap();
         }
     }

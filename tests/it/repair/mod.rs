@@ -48,18 +48,29 @@ fn files_in(folder: &Path) -> Vec<PathBuf> {
     files
 }
 
+/// Returns the offset of a byte of a long value that repeats `pattern`, in a later sector than the value's
+/// start, so that damage there spares the record before it.
+///
+/// A fixed distance from the start could end in the trailer of a WAL sector, whose last bytes can be
+/// damaged without any loss.
+pub(crate) fn offset_inside_value(content: &[u8], pattern: &[u8]) -> Option<usize> {
+    const SECTOR_BYTES: usize = 512;
+    let windows = content.windows(pattern.len()).take(2 << 20).enumerate();
+    let mut matches = windows.filter(|(_, bytes)| *bytes == pattern).map(|(offset, _)| offset);
+    let start = matches.next()?;
+    let later = matches.find(|offset| *offset >= start + SECTOR_BYTES)?;
+    Some(later + pattern.len() / 2)
+}
+
 /// Overwrites some bytes of the value of `key` in the first file of the folder that has it. Returns that file.
 fn damage(folder: &Path, key: &str) -> PathBuf {
     let pattern = key.repeat(8);
-    let find = |path: &Path| {
-        let content = fs::read(path).ok()?;
-        content.windows(pattern.len()).take(2 << 20).position(|it| it == pattern.as_bytes())
-    };
+    let find = |path: &Path| offset_inside_value(&fs::read(path).ok()?, pattern.as_bytes());
     let found = files_in(folder).into_iter().find_map(|path| Some((find(&path)?, path)));
     let (offset, path) = found.unwrap_or_else(|| panic!("{} lacks {key}", folder.display()));
 
     let file = fs::File::options().write(true).open(&path).unwrap();
-    file.write_all_at(b"rot!", offset as u64 + 600).unwrap();
+    file.write_all_at(b"rot!", offset as u64).unwrap();
     file.sync_all().unwrap();
     path
 }

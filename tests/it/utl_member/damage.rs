@@ -142,7 +142,9 @@ async fn files_that_root_creates_belong_to_the_owner_of_the_directory() {
 pub(super) fn flip_log(member: &Node, what: &[u8]) {
     let segment = member.member_dir().join("wal/00000001.wal");
     let whole = fs::read(&segment).unwrap();
-    flip(&segment, whole.windows(what.len()).position(|bytes| bytes == what).unwrap());
+    let start = whole.windows(what.len()).position(|bytes| bytes == what).unwrap();
+    // The first byte may belong to a sector's trailer, and match by chance.
+    flip(&segment, start + what.len() / 2);
 }
 
 /// Returns the length of a value, if the key exists, and the newest revision.
