@@ -6,6 +6,7 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use harness::certs::CertificatePaths;
+use harness::machine_faults::faketime;
 
 /// The kind of most keys. The tests can sign with it themselves.
 pub(super) const USUAL_KEY: &str = "EC -pkeyopt ec_paramgen_curve:P-256";
@@ -119,7 +120,7 @@ impl Issuer {
         by: Option<&CertificatePaths>,
     ) -> CertificatePaths {
         let (key, cert) = (self.key(recipe.key, level), self.new_file());
-        let mut line = recipe.clock.map_or(String::new(), |clock| format!("faketime -f {clock} "));
+        let mut line = recipe.clock.map_or(String::new(), with_clock);
         line += &format!("openssl x509 -new -days 2 -subj /CN=c{0} -out {0}", self.files);
         line += &match by {
             None => format!(" -key {}", key.display()),
@@ -140,4 +141,11 @@ impl Issuer {
         sh(self.dir(), &format!("{line} {}", recipe.options));
         CertificatePaths { cert, key }
     }
+}
+
+/// Returns the start of a command line that shifts the command's clock. The program `faketime` would fail
+/// whenever it gets the process ID of a killed member that has left the library's semaphore behind.
+fn with_clock(offset: &str) -> String {
+    let library = faketime().expect("libfaketime is installed with faketime");
+    format!("env LD_PRELOAD={} FAKETIME={offset} ", library.display())
 }
