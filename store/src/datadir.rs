@@ -42,11 +42,11 @@ const LOCK: &str = "LOCK";
 /// Limits how much of `VERSION` is read. A longer file was not written by kvd.
 const VERSION_BYTES_MAX: u64 = 4096;
 
-/// The cluster and the member that a data directory belongs to.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+/// The IDs of a cluster and of one of its members. `kvd join` sends them under these names.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, serde::Deserialize, serde::Serialize)]
 pub struct Identity {
-    pub cluster: u64,
-    pub member: u64,
+    pub cluster_id: u64,
+    pub member_id: u64,
 }
 
 #[derive(Debug, thiserror::Error)]
@@ -139,7 +139,7 @@ pub enum DataDirError {
     #[error(
         "the data directory {} belongs to member {:x} of cluster {:x}, but this process is member \
          {:x} of cluster {:x}: check --data-dir, --name and the initial cluster settings",
-        path.display(), found.member, found.cluster, expected.member, expected.cluster
+        path.display(), found.member_id, found.cluster_id, expected.member_id, expected.cluster_id
     )]
     OtherIdentity { path: PathBuf, found: Identity, expected: Identity },
 }
@@ -357,8 +357,8 @@ impl DataDir {
     }
 
     /// Compares the identity with the recorded one, or records it if there is none.
-    pub fn check_identity(&self, cluster: u64, member: u64) -> Result<(), DataDirError> {
-        let expected = Identity { cluster, member };
+    pub fn check_identity(&self, cluster_id: u64, member_id: u64) -> Result<(), DataDirError> {
+        let expected = Identity { cluster_id, member_id };
         let mut identity = self.identity.lock().expect("nothing panics while it is locked");
         match *identity {
             Some(found) if found == expected => Ok(()),
@@ -462,7 +462,9 @@ fn read_version(dir: &Path) -> Result<Option<Option<Identity>>, DataDirError> {
     match (text.lines().count(), complete) {
         (2, true) => Ok(Some(None)),
         (4, true) => match (id("cluster "), id("member ")) {
-            (Some(cluster), Some(member)) => Ok(Some(Some(Identity { cluster, member }))),
+            (Some(cluster_id), Some(member_id)) => {
+                Ok(Some(Some(Identity { cluster_id, member_id })))
+            }
             _ => Err(damaged("its cluster and member ids cannot be read".into())),
         },
         _ => Err(damaged("it is truncated or has too many lines".into())),
@@ -472,8 +474,8 @@ fn read_version(dir: &Path) -> Result<Option<Option<Identity>>, DataDirError> {
 /// Writes `VERSION` atomically: a new file replaces the old one.
 fn write_version(dir: &Path, identity: Option<Identity>) -> Result<(), DataDirError> {
     let mut text = format!("{VERSION_HEADER}\nformat {FORMAT}\n");
-    if let Some(Identity { cluster, member }) = identity {
-        let _ = write!(text, "cluster {cluster:016x}\nmember {member:016x}\n");
+    if let Some(Identity { cluster_id, member_id }) = identity {
+        let _ = write!(text, "cluster {cluster_id:016x}\nmember {member_id:016x}\n");
     }
     let (path, temporary) = (dir.join(VERSION), dir.join("VERSION.tmp"));
     let write = || {

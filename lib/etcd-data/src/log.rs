@@ -229,7 +229,7 @@ impl EntryReader {
             METADATA => {
                 let Metadata { member, cluster } =
                     Metadata::decode(record.data).map_err(malformed)?;
-                self.tail.identity = Some(Identity { cluster, member });
+                self.tail.identity = Some(Identity { cluster_id: cluster, member_id: member });
             }
             HARD_STATE => self.tail.term = HardState::decode(record.data).map_err(malformed)?.term,
             SNAPSHOT => {
@@ -311,7 +311,7 @@ mod tests {
 
     fn read(dir: &Path, applied: u64) -> Result<Vec<(u64, u64)>, String> {
         let tail = read_after(dir, applied, Keep::All).map_err(|error| error.to_string())?;
-        assert_eq!(tail.identity, Some(Identity { cluster: 0xc1, member: 0x3e }));
+        assert_eq!(tail.identity, Some(Identity { cluster_id: 0xc1, member_id: 0x3e }));
         Ok(tail.entries.iter().map(|entry| (entry.term, entry.index)).collect())
     }
 

@@ -43,7 +43,7 @@ impl Auth {
     }
 
     fn header(&self) -> Option<ResponseHeader> {
-        Some(self.identity.header(&self.replica, self.replica.store().revision()))
+        Some(self.replica.header(self.identity, self.replica.store().revision()))
     }
 
     /// Proposes a change for a client.
@@ -56,7 +56,7 @@ impl Auth {
             .map_err(status::unavailable)?;
         let StoreResponse::Auth(header) = done.map_err(status::refused)? else { wrong_response() };
         let mut header = Some(header);
-        self.identity.complete(&self.replica, &mut header);
+        self.replica.complete_header(self.identity, &mut header);
         Ok(header)
     }
 
@@ -90,7 +90,7 @@ impl Auth {
         let StoreResponse::Token(mut response) = outcome.map_err(status::refused)? else {
             wrong_response()
         };
-        self.identity.complete(&self.replica, &mut response.header);
+        self.replica.complete_header(self.identity, &mut response.header);
         Ok(response)
     }
 

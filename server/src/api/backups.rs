@@ -50,7 +50,7 @@ impl backups_server::Backups for Backups {
                 log_until: stretch.map_or(0, |it| it.until),
             }
         });
-        let header = Some(self.identity.header(&self.replica, 0));
+        let header = Some(self.replica.header(self.identity, 0));
         Ok(Response::new(ListBackupsResponse { header, targets: targets.collect() }))
     }
 
@@ -78,7 +78,7 @@ impl backups_server::Backups for Backups {
         let files = report.files.iter().take(1).map(describe).collect();
         let target =
             Some(BackupTarget { member_name, directory, files, ..BackupTarget::default() });
-        let header = Some(self.identity.header(&self.replica, 0));
+        let header = Some(self.replica.header(self.identity, 0));
         Ok(Response::new(CreateBackupResponse { header, target }))
     }
 
@@ -87,7 +87,7 @@ impl backups_server::Backups for Backups {
         _: Request<ForgetBackupsRequest>,
     ) -> Result<Response<ForgetBackupsResponse>, Status> {
         records::forget(&self.replica).await.map_err(status::unavailable)?;
-        let header = Some(self.identity.header(&self.replica, 0));
+        let header = Some(self.replica.header(self.identity, 0));
         Ok(Response::new(ForgetBackupsResponse { header }))
     }
 }

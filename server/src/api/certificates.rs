@@ -35,7 +35,7 @@ impl Certificates {
     }
 
     fn header(&self) -> Option<ResponseHeader> {
-        Some(self.identity.header(&self.replica, 0))
+        Some(self.replica.header(self.identity, 0))
     }
 
     async fn authority(&self) -> Result<Authority, Status> {

@@ -31,7 +31,7 @@ impl Cluster {
     }
 
     fn header(&self) -> Option<ResponseHeader> {
-        Some(self.identity.header(&self.replica, 0))
+        Some(self.replica.header(self.identity, 0))
     }
 
     fn members(&self) -> Vec<Member> {

@@ -91,7 +91,7 @@ impl History {
     }
 
     fn header(&self, revision: i64) -> Option<ResponseHeader> {
-        Some(self.identity.header(&self.replica, revision))
+        Some(self.replica.header(self.identity, revision))
     }
 
     async fn respond<T: Message>(

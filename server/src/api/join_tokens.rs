@@ -34,7 +34,7 @@ impl JoinTokens {
     }
 
     fn header(&self) -> Option<ResponseHeader> {
-        Some(self.identity.header(&self.replica, 0))
+        Some(self.replica.header(self.identity, 0))
     }
 
     async fn fingerprint(&self) -> Result<Fingerprint, Status> {

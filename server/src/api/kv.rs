@@ -57,7 +57,7 @@ impl Kv {
         let read = self.read_range(client, range).await;
         METRICS.requests.ranges[usize::from(read.is_ok())].record(began.elapsed());
         let (mut response, memory) = read?;
-        self.identity.complete(&self.replica, &mut response.header);
+        self.replica.complete_header(self.identity, &mut response.header);
         Ok((response, memory))
     }
 
@@ -65,7 +65,7 @@ impl Kv {
         check::put(&put).map_err(status::refused)?;
         let (result, memory) = self.propose(client, Op::Put(put)).await?;
         let StoreResponse::Put(mut response) = result else { wrong_response() };
-        self.identity.complete(&self.replica, &mut response.header);
+        self.replica.complete_header(self.identity, &mut response.header);
         Ok((response, memory))
     }
 
@@ -77,7 +77,7 @@ impl Kv {
         check::delete_range(&delete).map_err(status::refused)?;
         let (result, memory) = self.propose(client, Op::DeleteRange(delete)).await?;
         let StoreResponse::DeleteRange(mut response) = result else { wrong_response() };
-        self.identity.complete(&self.replica, &mut response.header);
+        self.replica.complete_header(self.identity, &mut response.header);
         Ok((response, memory))
     }
 
@@ -95,7 +95,7 @@ impl Kv {
                 _ => wrong_response(),
             },
         };
-        self.identity.complete(&self.replica, &mut response.header);
+        self.replica.complete_header(self.identity, &mut response.header);
         Ok((response, memory))
     }
 
@@ -109,7 +109,7 @@ impl Kv {
         if range.sort_target != SortTarget::Key as i32 && !range.count_only {
             // Without a sort order the range is ascending, as in Range.
             let (mut response, memory) = self.read_range(client, range).await?;
-            self.identity.complete(&self.replica, &mut response.header);
+            self.replica.complete_header(self.identity, &mut response.header);
             let pieces = split_range(response, self.request_bytes_max);
             return Ok((Box::pin(tokio_stream::iter(pieces.map(Ok))), memory));
         }
@@ -137,7 +137,7 @@ impl Kv {
             self.replica.wait_compacted(compaction.revision).await.map_err(status::unavailable)?;
         }
         let (StoreResponse::Compaction(mut response), _) = result? else { wrong_response() };
-        self.identity.complete(&self.replica, &mut response.header);
+        self.replica.complete_header(self.identity, &mut response.header);
         Ok(response)
     }
 
@@ -298,7 +298,7 @@ impl RangeChunks {
     fn complete(&self, mut response: RangeResponse) -> Result<RangeStreamResponse, Status> {
         self.replica.authorizer().recheck(self.authorized_at)?;
         if response.header.is_some() {
-            self.identity.complete(&self.replica, &mut response.header);
+            self.replica.complete_header(self.identity, &mut response.header);
         }
         Ok(RangeStreamResponse { range_response: Some(response) })
     }

@@ -87,7 +87,7 @@ impl lease_server::Lease for Lease {
         let StoreResponse::LeaseGrant(mut response) = self.grant(request).await? else {
             wrong_response()
         };
-        self.identity.complete(&self.replica, &mut response.header);
+        self.replica.complete_header(self.identity, &mut response.header);
         Ok(Response::new(response))
     }
 
@@ -108,7 +108,7 @@ impl lease_server::Lease for Lease {
         let StoreResponse::LeaseRevoke(mut response) = revoked.map_err(status::refused)? else {
             wrong_response()
         };
-        self.identity.complete(&self.replica, &mut response.header);
+        self.replica.complete_header(self.identity, &mut response.header);
         Ok(Response::new(response))
     }
 
@@ -160,7 +160,7 @@ impl lease_server::Lease for Lease {
             }
             authorizer.recheck(authorized_at)?;
         }
-        let header = Some(self.identity.header(&self.replica, self.replica.store().revision()));
+        let header = Some(self.replica.header(self.identity, self.replica.store().revision()));
         let (ttl, granted_ttl) = (lease_ttl.ttl.unwrap_or(-1), lease_ttl.granted);
         let response = LeaseTimeToLiveResponse { header, id, ttl, granted_ttl, keys: attached };
         Ok(responses::with_reservation(response, memory))
@@ -178,7 +178,7 @@ impl lease_server::Lease for Lease {
         let authorized_at = authorizer.authorize(&client, &needs).await?;
         authorizer.recheck(authorized_at)?;
         let leases = leases.into_iter().map(|id| LeaseStatus { id }).collect();
-        let header = Some(self.identity.header(&self.replica, self.replica.store().revision()));
+        let header = Some(self.replica.header(self.identity, self.replica.store().revision()));
         responses::complete(LeaseLeasesResponse { header, leases }).await
     }
 }
@@ -227,7 +227,7 @@ impl Lease {
     }
 
     async fn begin_renewal(&self, client: &Client, id: i64) -> PendingKeepAlive {
-        let header = self.identity.header(&self.replica, self.replica.store().revision());
+        let header = self.replica.header(self.identity, self.replica.store().revision());
         let response = LeaseKeepAliveResponse { header: Some(header), id, ttl: 0 };
         let query = self
             .check_renew_permission(client, id)

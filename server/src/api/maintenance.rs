@@ -74,7 +74,7 @@ impl Maintenance {
             None => DowngradeInfo::default(),
         };
         StatusResponse {
-            header: Some(self.identity.header(&self.replica, store.revision())),
+            header: Some(self.replica.header(self.identity, store.revision())),
             version: versions.server.clone(),
             db_size: store.engine_stats().physical_bytes.max(in_use) as i64,
             leader: raft_status.leader,
@@ -125,7 +125,7 @@ impl maintenance_server::Maintenance for Maintenance {
         };
         let hash = disk::run((store.clone(), None), step).await?;
         METRICS.kv.hash_durations.record(began.elapsed());
-        let header = Some(self.identity.header(&self.replica, store.revision()));
+        let header = Some(self.replica.header(self.identity, store.revision()));
         Ok(Response::new(HashResponse { header, hash }))
     }
 
@@ -139,7 +139,7 @@ impl maintenance_server::Maintenance for Maintenance {
         let hashed = disk::run(read, HashKvRead::step).await?;
         METRICS.kv.hash_rev_durations.record(began.elapsed());
         Ok(Response::new(HashKvResponse {
-            header: Some(self.identity.header(&self.replica, store.revision())),
+            header: Some(self.replica.header(self.identity, store.revision())),
             hash: hashed.hash,
             compact_revision: hashed.compact_revision,
             hash_revision: hashed.hash_revision,
@@ -159,7 +159,7 @@ impl maintenance_server::Maintenance for Maintenance {
             // without a disk write.
             self.replica.read_barrier().await.map_err(status::unavailable)?;
             let store = self.replica.store();
-            let header = Some(self.identity.header(&self.replica, store.revision()));
+            let header = Some(self.replica.header(self.identity, store.revision()));
             return Ok(Response::new(AlarmResponse {
                 header,
                 alarms: store.alarms(request.alarm),
@@ -169,7 +169,7 @@ impl maintenance_server::Maintenance for Maintenance {
         let applied = self.replica.propose(Op::Alarm(request)).await;
         let result = applied.map_err(status::unavailable)?.map_err(status::refused)?;
         let StoreResponse::Alarm(mut response) = result else { wrong_response() };
-        self.identity.complete(&self.replica, &mut response.header);
+        self.replica.complete_header(self.identity, &mut response.header);
         Ok(Response::new(response))
     }
 
@@ -263,7 +263,7 @@ async fn downgrade(
         }
         Err(_) => return Err(Status::new(Code::Unknown, "etcdserver: unknown method")),
     }
-    let header = Some(identity.header(replica, replica.store().revision()));
+    let header = Some(replica.header(identity, replica.store().revision()));
     Ok(DowngradeResponse { header, version: cluster.short() })
 }
 

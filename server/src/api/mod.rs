@@ -47,20 +47,20 @@ use crate::replica::Replica;
 static HAS_LEADER: HeaderName = HeaderName::from_static("hasleader");
 static CLIENT_VERSION: HeaderName = HeaderName::from_static("client-api-version");
 
-impl Identity {
-    pub fn header(&self, replica: &Replica, revision: i64) -> ResponseHeader {
+impl Replica {
+    pub fn header(&self, identity: Identity, revision: i64) -> ResponseHeader {
         ResponseHeader {
-            cluster_id: self.cluster_id,
-            member_id: self.member_id,
+            cluster_id: identity.cluster_id,
+            member_id: identity.member_id,
             revision,
-            raft_term: replica.status().term,
+            raft_term: self.status().term,
         }
     }
 
     /// Completes a header from the store, which has the revision only.
-    fn complete(&self, replica: &Replica, header: &mut Option<ResponseHeader>) {
+    fn complete_header(&self, identity: Identity, header: &mut Option<ResponseHeader>) {
         let revision = header.as_ref().map_or(0, |header| header.revision);
-        *header = Some(self.header(replica, revision));
+        *header = Some(self.header(identity, revision));
     }
 }
 

@@ -36,7 +36,7 @@ impl usage_server::Usage for Usage {
         let mut read = self.replica.store().usage(&request);
         let mut response = kv::run(|| Ok(read.step())).await?;
         authorizer.recheck(authorized_at)?;
-        self.identity.complete(&self.replica, &mut response.header);
+        self.replica.complete_header(self.identity, &mut response.header);
         responses::complete(response).await
     }
 }

@@ -272,7 +272,7 @@ fn reported_quota(config: &Config) -> i64 {
 
 fn headers(replica: &Replica, identity: Identity) -> Headers {
     let replica = replica.clone();
-    Arc::new(move |revision| identity.header(&replica, revision))
+    Arc::new(move |revision| replica.header(identity, revision))
 }
 
 /// Returns futures that complete when this member has had no leader for three election timeouts.

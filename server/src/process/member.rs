@@ -142,8 +142,7 @@ impl Member {
             bootstrap::check_list(config)?;
         }
         let data_dir = DataDir::open_with_log(&config.data_dir, config.wal_dir.as_deref())?;
-        let stored_identity =
-            data_dir.identity().map(|it| Identity { cluster_id: it.cluster, member_id: it.member });
+        let stored_identity = data_dir.identity();
         if let (None, Some(what)) = (stored_identity, unused_data(config)) {
             tracing::warn!("{what}");
         }

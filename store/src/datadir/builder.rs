@@ -80,7 +80,7 @@ impl DataDirBuilder {
     /// must be durable. The directory stays marked until [`Self::finish`].
     pub fn complete(&self, identity: Identity) -> Result<(), DataDirError> {
         remove(&self.scratch())?;
-        self.check_identity(identity.cluster, identity.member)
+        self.check_identity(identity.cluster_id, identity.member_id)
     }
 
     /// Removes the mark from a complete directory. This needs no disk space.

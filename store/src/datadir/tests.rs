@@ -60,7 +60,7 @@ fn a_new_directory_is_private_and_keeps_its_identity() {
     drop(dir);
 
     let dir = DataDir::open(&path).unwrap();
-    assert_eq!(dir.identity(), Some(Identity { cluster: 0xc1, member: 0x3e }));
+    assert_eq!(dir.identity(), Some(Identity { cluster_id: 0xc1, member_id: 0x3e }));
     dir.check_identity(0xc1, 0x3e).unwrap();
     let version = fs::read_to_string(path.join("member/VERSION")).unwrap();
     assert_eq!(
@@ -79,7 +79,7 @@ fn another_identity_is_refused() {
         assert!(error.contains("member 3e of cluster c1"), "{error}");
         assert!(error.contains(&format!("member {member:x} of cluster {cluster:x}")), "{error}");
     }
-    assert_eq!(dir.identity(), Some(Identity { cluster: 0xc1, member: 0x3e }));
+    assert_eq!(dir.identity(), Some(Identity { cluster_id: 0xc1, member_id: 0x3e }));
 }
 
 #[test]
@@ -96,7 +96,7 @@ fn the_error_for_a_locked_directory_contains_the_pid() {
 #[test]
 fn opening_an_existing_directory_does_not_change_it() {
     let parent = tempfile::tempdir().unwrap();
-    let identity = Identity { cluster: 1, member: 2 };
+    let identity = Identity { cluster_id: 1, member_id: 2 };
     DataDir::open(parent.path()).unwrap().check_identity(1, 2).unwrap();
     fs::remove_dir(parent.path().join("member/db")).unwrap();
     let dir = DataDir::open_existing(parent.path()).unwrap();
@@ -264,12 +264,12 @@ fn a_directory_under_construction_cannot_be_opened() {
     assert_eq!(names(&left), ["UNFINISHED", "member", "mine"]);
     assert_eq!(names(&left.join("member")), ["LOCK", "scratch", "snap", "wal"]);
     assert!(names(&unfinished.wal()).is_empty() && names(&unfinished.scratch()).is_empty());
-    unfinished.complete(Identity { cluster: 0xc1, member: 0x3e }).unwrap();
+    unfinished.complete(Identity { cluster_id: 0xc1, member_id: 0x3e }).unwrap();
     unfinished.finish().unwrap();
     assert_eq!(names(&left), ["member", "mine"]);
     assert_eq!(names(&left.join("member")), ["LOCK", "VERSION", "snap", "wal"]);
     let dir = DataDir::open(&left).unwrap();
-    assert_eq!(dir.identity(), Some(Identity { cluster: 0xc1, member: 0x3e }));
+    assert_eq!(dir.identity(), Some(Identity { cluster_id: 0xc1, member_id: 0x3e }));
     drop(dir);
 
     let before = read_tree(&left);

@@ -76,8 +76,8 @@ impl DamagedLog {
     ) -> Result<bool, RepairError> {
         let Self { identity, base, report, .. } = self;
         let applied = base.store.applied();
-        let log_id = match base.store.log_id_of(identity.member) {
-            0 => report.id.unwrap_or(identity.member),
+        let log_id = match base.store.log_id_of(identity.member_id) {
+            0 => report.id.unwrap_or(identity.member_id),
             recorded => recorded,
         };
         let linked_folder = dir.unused_log_folder_in(wal_dir)?;
@@ -143,7 +143,7 @@ impl Memberships {
 fn vote_of(report: &SalvageReport, identity: Identity) -> Bytes {
     let read = report.vote.as_ref().and_then(|vote| Vote::decode(&vote[..]).ok());
     let term = report.last.term;
-    let own = Vote { term, member_id: identity.member, committed: false };
+    let own = Vote { term, member_id: identity.member_id, committed: false };
     read.filter(|vote| vote.term >= term).unwrap_or(own).encode_to_vec().into()
 }
 

@@ -62,8 +62,10 @@ pub(crate) fn build(
     drop(data);
     stop.check()?;
     for (member, dir) in cluster.new_members.iter().zip(&dirs.0) {
-        let identity =
-            Identity { cluster: cluster.initial_members.cluster_id, member: member.member_id };
+        let identity = Identity {
+            cluster_id: cluster.initial_members.cluster_id,
+            member_id: member.member_id,
+        };
         dir.complete(identity).map_err(failed)?;
     }
     // This comes last, because a finished directory is not removed after an error.

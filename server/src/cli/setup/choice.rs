@@ -143,7 +143,7 @@ fn choose_cluster(
         return Ok(None);
     }
     let identity = Machine::examine(arguments).ok().and_then(|machine| machine.identity);
-    let own = spans.iter().find(|span| identity.is_some_and(|it| it.cluster == span.id));
+    let own = spans.iter().find(|span| identity.is_some_and(|it| it.cluster_id == span.id));
     // After a loss, `kvd init` may have founded an empty cluster by mistake.
     let has_replaced = |own: &Span| {
         spans.iter().any(|it| it.times.1 < own.times.0 && it.revisions.1 > own.revisions.0)

@@ -19,7 +19,7 @@ use crate::net::tls::joining::HandshakeError;
 use crate::net::tls::pki;
 use crate::ops::join::address::{self, Address};
 use crate::ops::join::client::{resolve, send_request};
-use crate::ops::join::messages::{Admission, DataIds, JoinRequest, JoinResponse};
+use crate::ops::join::messages::{Admission, JoinRequest, JoinResponse};
 use crate::ops::join::token::Token;
 
 const RETRY_PAUSE: Duration = Duration::from_millis(300);
@@ -41,7 +41,7 @@ pub(super) fn run(
     old_member::check_log_disk(arguments, machine, &config)?;
 
     // Nothing on this machine is stopped or moved until the cluster has admitted it.
-    let data = machine.identity.map(|it| DataIds { cluster_id: it.cluster, member_id: it.member });
+    let data = machine.identity;
     let wants_standby = arguments.settings.given("standby").map(|_| config.join.is_standby);
     let mut request = JoinRequest { data, wants_standby, ..JoinRequest::new(&token, &config) };
     let admission =

@@ -8,14 +8,13 @@ use std::path::{Path, PathBuf};
 
 use anyhow::{Context, bail, ensure};
 use base::text;
-use store::datadir::{DataDir, unused_name};
+use store::datadir::{DataDir, Identity, unused_name};
 
 use super::arguments::Arguments;
 use super::machine::Machine;
 use super::{confirm, print_line, quoted, systemd};
 use crate::config::Config;
 use crate::net::tls::pki::Authority;
-use crate::ops::join::messages::DataIds;
 
 /// A number follows each of these names in the data directory.
 const DATA_PREFIX: &str = "before-join-";
@@ -40,7 +39,7 @@ pub(super) fn check_log_disk(
 pub(super) fn ask_to_set_aside(
     arguments: &Arguments,
     machine: &Machine,
-    old: DataIds,
+    old: Identity,
 ) -> anyhow::Result<()> {
     let age = seconds_since_last_write(machine)
         .map(|seconds| format!(", last written {} ago", text::humanize_duration(seconds)));
@@ -86,7 +85,7 @@ pub(super) fn set_data_aside(machine: &Machine, is_foreign: bool) -> anyhow::Res
         drop(DataDir::open(dir)?);
     }
 
-    let mut aside = dir.join(format!("removed-member-{:x}", old.member));
+    let mut aside = dir.join(format!("removed-member-{:x}", old.member_id));
     if is_foreign || aside.exists() {
         aside = unused_name(dir, DATA_PREFIX);
     }

@@ -11,7 +11,7 @@ use tokio::sync::{Semaphore, mpsc};
 use tokio::time::timeout;
 
 use super::auto_replace::{AutoReplace, Decision};
-use super::messages::{self, Admission, DataIds, JoinRequest, JoinResponse};
+use super::messages::{self, Admission, JoinRequest, JoinResponse};
 use super::token::Token;
 use super::tokens::{self, StoredToken, TokenUse};
 use super::{membership, standby};
@@ -259,10 +259,10 @@ fn check_request(request: &JoinRequest) -> Result<(), NotAdmitted> {
 fn check_data(
     replica: &Replica,
     own: Identity,
-    data: Option<DataIds>,
+    data: Option<Identity>,
     replaces: Option<u64>,
 ) -> Result<bool, NotAdmitted> {
-    let Some(DataIds { cluster_id, member_id }) = data else { return Ok(false) };
+    let Some(Identity { cluster_id, member_id }) = data else { return Ok(false) };
     if cluster_id != own.cluster_id {
         return Ok(true);
     }

@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
+use store::datadir::Identity;
 use tokio::io::{AsyncBufReadExt as _, AsyncReadExt as _, AsyncWriteExt as _, BufReader};
 
 use super::token::Token;
@@ -21,7 +22,7 @@ pub struct JoinRequest {
     pub name: String,
     pub peer_url: String,
     /// The IDs in the machine's data directory, if it has data.
-    pub data: Option<DataIds>,
+    pub data: Option<Identity>,
     /// True if the key of the CA is to add a member, and not only to replace one: `kvd up`.
     #[serde(default)]
     pub may_add: bool,
@@ -52,12 +53,6 @@ impl JoinRequest {
             revoked: Vec::new(),
         }
     }
-}
-
-#[derive(Clone, Copy, Deserialize, Serialize)]
-pub struct DataIds {
-    pub cluster_id: u64,
-    pub member_id: u64,
 }
 
 #[derive(Deserialize, Serialize)]

@@ -71,7 +71,7 @@ pub fn open_member(
         return Err(patient.give_up(&format!(
             "--self-repair cannot replace a WAL whose folder is a mount point; mount its disk elsewhere, \
              and give that directory with --wal-dir. Or {}",
-            remedy::replace(&format!("{:x}", identity.member), &config.name, "URL")
+            remedy::replace(&format!("{:x}", identity.member_id), &config.name, "URL")
         )));
     }
     let later_peers = patient.peers_beyond_damage(&log);
@@ -108,7 +108,7 @@ impl Patient<'_> {
         let Some(members) = &log.members else { return false };
         let endpoints =
             text::read(&self.dir.path().join(MEMBER_ENDPOINTS_FILE)).unwrap_or_default();
-        members.nodes.iter().all(|node| node.id == log.identity.member)
+        members.nodes.iter().all(|node| node.id == log.identity.member_id)
             && endpoints.lines().count() <= self.config.advertise_client_urls.len()
             && !self.dir.member().join(LOST_MARK).exists()
     }
@@ -120,7 +120,8 @@ impl Patient<'_> {
             if id.index > log.report.last.index
                 && let Ok(Entry::Membership(membership)) = Entry::decode(payload)
             {
-                let others = membership.nodes.into_iter().filter(|it| it.id != log.identity.member);
+                let others =
+                    membership.nodes.into_iter().filter(|it| it.id != log.identity.member_id);
                 urls.extend(others.flat_map(|node| node.peer_urls));
             }
         });

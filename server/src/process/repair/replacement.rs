@@ -56,8 +56,8 @@ impl Patient<'_> {
     ) -> anyhow::Result<()> {
         let old = log.identity;
         let request = ReplacementRequest {
-            cluster_id: old.cluster,
-            member_id: old.member,
+            cluster_id: old.cluster_id,
+            member_id: old.member_id,
             incarnation: rand::random(),
             committed: (log.report.committed.term, log.report.committed.index),
         };
@@ -78,13 +78,13 @@ impl Patient<'_> {
         let asked = runtime.block_on(self.keep_asking(&request, &others, &tls.to_members, &lobby));
         // Dropping it would wait for lookups at a name server that may be down.
         runtime.shutdown_background();
-        let new = Identity { member: asked?, ..old };
+        let new = Identity { member_id: asked?, ..old };
 
         let outcome = format!(
             "member {:x} was replaced by {:x}, which gets the data from the others, so nothing was lost. \
              The old files are in {}",
-            old.member,
-            new.member,
+            old.member_id,
+            new.member_id,
             text::shell_word(self.dir.path().join(OLD_MEMBER_DIR))
         );
         self.repairs.record_attempt(&self.damage, &outcome);
@@ -93,7 +93,7 @@ impl Patient<'_> {
 
     /// Returns every peer URL at which the files or the settings suggest another member.
     fn other_members(&self, log: DamagedLog, mut urls: BTreeSet<String>) -> Vec<Url> {
-        let own_id = log.identity.member;
+        let own_id = log.identity.member_id;
         let listed = log.base.store.members().into_iter().filter(|member| member.id != own_id);
         urls.extend(listed.flat_map(|member| member.peer_urls));
         let configured =

@@ -51,7 +51,7 @@ impl Patient<'_> {
     }
 
     fn describe_loss(&self, log: &DamagedLog, bytes: u64) -> String {
-        let newest = self.newest_backup(log.identity.cluster);
+        let newest = self.newest_backup(log.identity.cluster_id);
         let has_more =
             |range: &Range| range.end.is_some_and(|(_, it)| it.index > log.report.last.index);
         let backups = match newest.filter(|(_, range)| has_more(range)) {
@@ -89,7 +89,7 @@ impl Patient<'_> {
         let _ = salvage::replay_readable(&self.dir, &log.base.store);
         let readable = log.base.store.revision();
 
-        let remedy = match self.newest_backup(log.identity.cluster) {
+        let remedy = match self.newest_backup(log.identity.cluster_id) {
             Some((location, range)) if range.revision > readable => format!(
                 "The backups reach revision {}, so restore them:\n  {}",
                 range.revision,

@@ -73,7 +73,7 @@ pub fn take_over(
         let decision = meeting.wait()?;
 
         let EtcdMember { data, offer, .. } = member;
-        let identity = Identity { cluster: offer.cluster, member: offer.member };
+        let identity = Identity { cluster_id: offer.cluster, member_id: offer.member };
         let replacement = Replacement::begin(path, config.wal_dir.as_deref())?;
         // The lock keeps etcd from starting.
         let (winner, _lock): (Offer, Box<dyn Any>) = match decision {

@@ -77,7 +77,7 @@ impl Offer {
     pub fn new(state: &RaftState, config: &Config) -> Result<Self, Error> {
         let identity = state.identity;
         let mut members: Vec<ListedMember> = state.members.iter().map(listed).collect();
-        if let Some(own) = members.iter_mut().find(|it| it.id == identity.member) {
+        if let Some(own) = members.iter_mut().find(|it| it.id == identity.member_id) {
             // etcd may have been killed before it had recorded its own name.
             if own.name.is_empty() {
                 own.name.clone_from(&config.name);
@@ -86,15 +86,15 @@ impl Offer {
         }
         // As in etcd, the option turns this member's data into a cluster of its own.
         if config.force_new_cluster {
-            members.retain(|it| it.id == identity.member);
+            members.retain(|it| it.id == identity.member_id);
         }
         if members.is_empty() {
             let why = "this member has not received any data yet; let etcd catch up first, or remove the member";
             return Err(Error::Unusable(why.to_owned()));
         }
         Ok(Self {
-            cluster: identity.cluster,
-            member: identity.member,
+            cluster: identity.cluster_id,
+            member: identity.member_id,
             term: state.term,
             last: (state.last.term, state.last.index),
             members,

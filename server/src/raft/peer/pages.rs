@@ -6,6 +6,7 @@ use futures_util::future::BoxFuture;
 use http::header::HeaderName;
 use http::{HeaderMap, HeaderValue, Request, StatusCode};
 use serde::{Deserialize, Serialize};
+use store::datadir::Identity;
 use tokio::sync::{mpsc, oneshot};
 
 use crate::net::page::{Answer, NOT_FOUND, page};
@@ -110,13 +111,6 @@ where
     D: serde::Deserializer<'de>,
 {
     Ok(Option::deserialize(deserializer)?.unwrap_or_default())
-}
-
-/// IDs of the cluster and of this member.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Identity {
-    pub cluster_id: u64,
-    pub member_id: u64,
 }
 
 /// The pages of the peer port, beside the gRPC service of replication.

@@ -38,7 +38,7 @@ fn check_moved(path: &Path, state: &str) {
     assert!(read_only.snap().join("1-1.snap.db").exists(), "{state}");
     drop(read_only);
     let dir = DataDir::open(path).unwrap_or_else(|error| panic!("{state}: {error}"));
-    assert_eq!(dir.identity(), Some(Identity { cluster: 0xc1, member: 0x3e }), "{state}");
+    assert_eq!(dir.identity(), Some(Identity { cluster_id: 0xc1, member_id: 0x3e }), "{state}");
     let moved = FILES.iter().filter(|(name, _)| *name != "LOCK").map(|(name, text)| {
         let is_user_file = USER_FILES.iter().any(|own| name.starts_with(own));
         (if is_user_file { path.join(name) } else { dir.member().join(name) }, *text)

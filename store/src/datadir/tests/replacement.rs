@@ -2,7 +2,7 @@
 
 use super::*;
 
-const IDENTITY: Identity = Identity { cluster: 0xc1, member: 0x3e };
+const IDENTITY: Identity = Identity { cluster_id: 0xc1, member_id: 0x3e };
 
 fn dir_with_etcd_data() -> tempfile::TempDir {
     let dir = tempfile::tempdir().unwrap();

@@ -52,14 +52,14 @@ fn require_single_member(
     store: &Store,
     members: &Membership,
 ) -> Result<(), Failure> {
-    let others = members.nodes.iter().filter(|node| node.id != identity.member).count();
+    let others = members.nodes.iter().filter(|node| node.id != identity.member_id).count();
     if others == 0 {
         return Ok(());
     }
-    let own = store.members().into_iter().find(|member| member.id == identity.member);
+    let own = store.members().into_iter().find(|member| member.id == identity.member_id);
     let (name, urls): (String, String) = own
         .map_or(("NAME".into(), "URLS".into()), |member| (member.name, member.peer_urls.join(",")));
-    let id = identity.member;
+    let id = identity.member_id;
     let voters: BTreeSet<u64> = members.configs.iter().flat_map(|set| &set.ids).copied().collect();
     let other_voters = voters.contains(&id).then(|| voters.len() - 1);
     let member =

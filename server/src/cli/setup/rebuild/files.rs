@@ -42,7 +42,7 @@ pub(super) fn build(
     let store = etcd_data::fill_from(&builder, data, &mut |_| ControlFlow::Continue(()))?;
     let keys = store.expect("the progress does not end the work").sizes().keys;
     let member = *cluster.members.keys().next().expect("the cluster has this member");
-    builder.complete(Identity { cluster: cluster.cluster_id, member })?;
+    builder.complete(Identity { cluster_id: cluster.cluster_id, member_id: member })?;
 
     if let Some(old) = old.filter(|_| rustix::process::geteuid().is_root()) {
         let owner = DataDir::version_file(old.path()).metadata()?;

@@ -95,7 +95,7 @@ impl Installation {
         {
             return Ok(());
         }
-        let id = self.machine.identity.map(|identity| identity.member);
+        let id = self.machine.identity.map(|identity| identity.member_id);
         let listed = old.and_then(|old| old.members.iter().find(|member| Some(member.id) == id));
         let listed = listed.context(
             "the member's name and address are not known, so nothing was changed; repeat this command with \

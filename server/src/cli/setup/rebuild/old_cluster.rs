@@ -141,14 +141,14 @@ impl OldCluster {
 impl Peer {
     async fn ask(connector: &Connector, own: Identity, member: &Member) -> Self {
         let urls = member.peer_urls.iter().filter_map(|url| Url::parse(url).ok());
-        let answers = join_all(urls.map(|url| Answer::fetch(connector, url, own.cluster))).await;
+        let answers = join_all(urls.map(|url| Answer::fetch(connector, url, own.cluster_id))).await;
         Self {
             name: if member.name.is_empty() {
                 format!("{:x}", member.id)
             } else {
                 member.name.clone()
             },
-            is_own: member.id == own.member,
+            is_own: member.id == own.member_id,
             is_voter: !member.is_learner,
             answer: answers
                 .into_iter()

@@ -35,7 +35,7 @@ impl Trace {
     pub(in crate::cli::setup) fn of_member(dir: &DataDir, state: &NewestState) -> Self {
         let store = &state.store;
         let mut trace = Self {
-            cluster_id: dir.identity().map(|identity| identity.cluster),
+            cluster_id: dir.identity().map(|identity| identity.cluster_id),
             revision: store.revision(),
             last: store.applied(),
             members: store.members(),

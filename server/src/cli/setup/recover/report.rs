@@ -20,7 +20,7 @@ pub(super) fn print_data(identity: Identity, state: &NewestState, cluster: &OldC
     let last = store.applied();
     print_line(&format!(
         "  Cluster     {:x}\n  Revision    {}\n  Keys        {}\n  Last entry  {} of term {}",
-        identity.cluster,
+        identity.cluster_id,
         store.revision(),
         store.sizes().keys,
         last.index,
@@ -93,19 +93,20 @@ pub(super) fn print_newer_data(
 
     // A deposed leader may have a higher revision, from entries that were never committed.
     let has_later_term = |range: &Range| {
-        range.cluster_id() == identity.cluster
+        range.cluster_id() == identity.cluster_id
             && range.end.is_some_and(|(_, last)| last.term > state.store.applied().term)
     };
     let is_newer = |range: &&Range| range.revision > own_revision || has_later_term(range);
     for Backups { location, s3, catalog, .. } in backups {
         // Another cluster that ended before this one did was only a rehearsal.
-        let own_ranges = catalog.ranges.iter().filter(|it| it.cluster_id() == identity.cluster);
+        let own_ranges = catalog.ranges.iter().filter(|it| it.cluster_id() == identity.cluster_id);
         let own_end = own_ranges.map(|range| range.until).max().unwrap_or(0);
-        let is_current = |it: &&Range| it.cluster_id() == identity.cluster || it.until >= own_end;
+        let is_current =
+            |it: &&Range| it.cluster_id() == identity.cluster_id || it.until >= own_end;
         let newer = catalog.ranges.iter().filter(is_newer).filter(is_current);
         let Some(range) = newer.max_by_key(|range| range.until) else { continue };
         let id = range.cluster_id();
-        let whose = match id == identity.cluster {
+        let whose = match id == identity.cluster_id {
             true => "newer data".to_owned(),
             false => format!("data of another cluster, {id:x}, which may be this one's successor"),
         };
