@@ -42,6 +42,7 @@ pub mod config;
 mod memory;
 
 mod allocator;
+mod atomic_file;
 mod blocking_threads;
 mod consensus;
 pub mod limits;

@@ -15,10 +15,10 @@ use futures_util::future::join_all;
 use tokio::sync::mpsc;
 
 use super::bootstrap;
+use crate::atomic_file::replace_file;
 use crate::config::Url;
 use crate::net::peer_request::JOIN_TIMEOUT;
 use crate::net::tls::Connector;
-use crate::net::tls::files::replace_file;
 use crate::raft::{FoundPeer, Identity};
 use crate::replica::ReplicaContext;
 

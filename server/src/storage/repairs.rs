@@ -10,7 +10,7 @@ use base::text;
 use client::health::REPAIR_MEMORY_DAYS;
 use serde::{Deserialize, Serialize};
 
-use crate::net::tls::replace_file;
+use crate::atomic_file::replace_file;
 
 const FILE: &str = "repairs.json";
 /// Limits the file on a card that fails all the time.

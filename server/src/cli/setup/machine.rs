@@ -14,13 +14,13 @@ use super::arguments::Arguments;
 use super::directories::Directories;
 use super::quoted;
 use super::systemd::systemctl;
+use crate::atomic_file::replace_file;
 use crate::cli::config_command::service::{self, Service};
 use crate::cli::config_command::show;
 use crate::config::flags::{self, CommandLine};
 use crate::config::settings::Settings;
 use crate::config::{Config, merge_sources, options};
 use crate::net::listeners::BoundListeners;
-use crate::net::tls::files::replace_file;
 use crate::net::tls::pki::{self, Authority};
 use crate::storage::mounts::{self, NotMounted};
 

@@ -2,8 +2,7 @@
 //! a member generates.
 
 use std::fs;
-use std::io::Write as _;
-use std::os::unix::fs::{DirBuilderExt as _, MetadataExt as _, OpenOptionsExt as _};
+use std::os::unix::fs::{DirBuilderExt as _, MetadataExt as _};
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant, SystemTime};
@@ -12,6 +11,7 @@ use anyhow::Context;
 use rcgen::{CertificateParams, ExtendedKeyUsagePurpose, KeyPair as RcgenKeyPair};
 use x509_parser::time::ASN1Time;
 
+use crate::atomic_file::replace_file;
 use crate::config::tls::KeyPair;
 
 /// Time until a failed load is tried again. Its cause may pass, such as a lack of file descriptors.
@@ -183,23 +183,6 @@ fn is_current(cert: &Path) -> bool {
         x509_parser::parse_x509_certificate(certificate)
             .is_ok_and(|(_, certificate)| certificate.validity().not_after >= ASN1Time::now())
     })
-}
-
-/// Writes a file so that it has its old or its new content after a power cut.
-pub fn replace_file(path: &Path, content: &str, mode: u32) -> anyhow::Result<()> {
-    let unfinished = path.with_added_extension("tmp");
-    let write = || {
-        // Its mode would stay.
-        let _ = fs::remove_file(&unfinished);
-        let mut file =
-            fs::File::options().write(true).create_new(true).mode(mode).open(&unfinished)?;
-        file.write_all(content.as_bytes())?;
-        file.sync_all()?;
-        fs::rename(&unfinished, path)?;
-        let dir = path.parent().filter(|dir| !dir.as_os_str().is_empty());
-        fs::File::open(dir.unwrap_or(Path::new(".")))?.sync_all()
-    };
-    write().with_context(|| format!("cannot write {}", path.display()))
 }
 
 #[cfg(test)]

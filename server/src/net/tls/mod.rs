@@ -26,7 +26,6 @@ mod reason;
 pub use accept::{Acceptor, Role};
 pub use connect::Connector;
 pub use device::{Device, fingerprint};
-pub use files::replace_file;
 pub use inspect::{CertificateInfo, check_issued};
 
 use std::io::{self, IoSlice};

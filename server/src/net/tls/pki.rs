@@ -27,7 +27,8 @@ use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 use super::ca_key::CaKey;
 use super::check_issued;
 use super::device::{self, CA_NAME_PREFIX, Fingerprint, fingerprint};
-use super::files::{YEAR, program_time, replace_file};
+use super::files::{YEAR, program_time};
+use crate::atomic_file::replace_file;
 use crate::config::Config;
 
 pub const CA_CERTIFICATE: &str = "ca.crt";

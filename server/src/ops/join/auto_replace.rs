@@ -16,11 +16,12 @@ use store::mvcc::Member;
 use super::membership::is_listening;
 use super::token::Token;
 use super::tokens;
+use crate::atomic_file::replace_file;
 use crate::config::Url;
 use crate::consensus::Unavailable;
 use crate::limits;
 use crate::net::tls::device::Fingerprint;
-use crate::net::tls::{self, pki};
+use crate::net::tls::pki;
 use crate::replica::Replica;
 
 /// Interval at which the addresses of the other members are compared with those on disk.
@@ -83,7 +84,7 @@ pub(super) async fn keep_addresses(replica: Replica, pki_dir: PathBuf, own_id: u
         let urls: String = others.flat_map(|it| it.client_urls).map(|url| url + "\n").collect();
         if urls != written {
             let mark = pki_dir.join(pki::STARTED_MARK);
-            let write = move || tls::replace_file(&mark, &urls, 0o644).map(|()| urls);
+            let write = move || replace_file(&mark, &urls, 0o644).map(|()| urls);
             match tokio::task::spawn_blocking(write).await {
                 Ok(Ok(urls)) => (written, has_failed) = (urls, false),
                 Ok(Err(error)) if !std::mem::replace(&mut has_failed, true) => {

@@ -6,8 +6,8 @@ use std::io::ErrorKind;
 use std::net::{IpAddr, UdpSocket};
 use std::path::Path;
 
+use crate::atomic_file::replace_file;
 use crate::config::Config;
-use crate::net::tls::replace_file;
 
 /// File in `--pki-dir` with the advertised addresses, once this machine has had them. Behind NAT it never
 /// has, and lacking them is no problem.

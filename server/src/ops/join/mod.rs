@@ -37,9 +37,10 @@ use tokio::sync::mpsc;
 
 use self::admission::Admitter;
 use self::lost_address::AddressCheck;
+use crate::atomic_file::replace_file;
 use crate::config::Config;
 use crate::consensus::Unavailable;
-use crate::net::tls::{self, Connector, Stream, pki};
+use crate::net::tls::{Connector, Stream, pki};
 use crate::ops::monitor::MonitorState;
 use crate::raft::Identity;
 use crate::replica::Replica;
@@ -68,7 +69,7 @@ pub async fn start(
     let (Some(dir), Some(joining)) = (&config.join.pki_dir, joining) else { return };
     let mark = dir.join(pki::STARTED_MARK);
     if !mark.exists()
-        && let Err(error) = tls::replace_file(&mark, "", 0o644)
+        && let Err(error) = replace_file(&mark, "", 0o644)
     {
         tracing::warn!("{error:#}");
     }

@@ -9,8 +9,8 @@ use std::time::Duration;
 use client::health::MEMBER_ENDPOINTS_FILE;
 
 use super::Monitor;
+use crate::atomic_file::replace_file;
 use crate::net::resolver::{self, ADDRESSES_FILE, KnownAddresses};
-use crate::net::tls::replace_file;
 
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 

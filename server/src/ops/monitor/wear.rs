@@ -12,7 +12,7 @@ use base::panics::lock;
 use serde::{Deserialize, Serialize};
 
 use super::MonitorState;
-use crate::net::tls::files::replace_file;
+use crate::atomic_file::replace_file;
 use crate::telemetry::metrics::METRICS;
 
 /// Interval at which the counter of written bytes is saved.

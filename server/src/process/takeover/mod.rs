@@ -41,9 +41,10 @@ pub use self::etcd_member::EtcdMember;
 use self::meeting::Meeting;
 pub use self::offer::Offer;
 use self::offer::{Conversion, Decision, Stage};
+use crate::atomic_file::replace_file;
 use crate::config::Config;
 use crate::net::listeners::BoundListeners;
-use crate::net::tls::{TlsContexts, replace_file};
+use crate::net::tls::TlsContexts;
 use crate::stop::PermanentFailure;
 
 /// Interval between two log lines about the progress.

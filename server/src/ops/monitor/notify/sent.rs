@@ -12,7 +12,7 @@ use http::Uri;
 use ring::digest::{SHA256, digest};
 use serde::{Deserialize, Serialize};
 
-use crate::net::tls::files::replace_file;
+use crate::atomic_file::replace_file;
 
 #[derive(Clone, Debug, Deserialize, PartialEq, Serialize)]
 pub struct SentNotification {
