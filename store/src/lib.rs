@@ -23,6 +23,7 @@ pub mod snapshot;
 pub mod mvcc;
 
 pub mod entry;
+pub mod memberships;
 
 pub mod boot;
 

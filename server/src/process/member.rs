@@ -9,6 +9,7 @@ use base::text;
 use store::Fatal;
 use store::boot::{self, StatePaths};
 use store::datadir::{DataDir, DataDirError};
+use store::memberships::Memberships;
 use store::mvcc::{Store, StoreOptions};
 use store::wal::{Recovered, Wal, WalOptions};
 
@@ -228,8 +229,10 @@ fn listed_member(
     store: &Store,
 ) -> anyhow::Result<Option<store::mvcc::Member>> {
     let listed = store.members().into_iter().find(|member| member.id == id);
-    let (None, Some(last)) = (&listed, wal.last()) else { return Ok(listed) };
-    let nodes = new_cluster::newest_membership(wal, store, last)?.nodes;
+    if listed.is_some() {
+        return Ok(listed);
+    }
+    let nodes = Memberships::read(store, wal)?.newest().nodes;
     Ok(nodes.into_iter().find(|node| node.id == id).map(|node| store::mvcc::Member {
         id,
         name: config.name.clone(),

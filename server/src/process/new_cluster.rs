@@ -12,19 +12,17 @@ use std::fs::{self, File};
 use std::path::{Path, PathBuf};
 use std::sync::mpsc;
 
-use anyhow::{Context, anyhow};
+use anyhow::Context;
 use base::text;
 use prost::Message;
 use proto::internal::{MemberNode, Membership, VoterSet};
 use store::LogId;
-use store::entry::{Entry, MEMBERSHIP};
+use store::entry::MEMBERSHIP;
+use store::memberships::Memberships;
 use store::mvcc::Store;
 use store::wal::Wal;
 
 use crate::config::{Config, Url};
-
-/// Number of bytes of entries that are read at a time.
-const READ_BYTES: usize = 4 << 20;
 
 /// Returns the path of the file that exists if the last start had the option.
 fn mark(config: &Config) -> PathBuf {
@@ -80,7 +78,7 @@ fn remove_others(
     store: &Store,
 ) -> anyhow::Result<()> {
     let Some(last) = wal.last() else { return Ok(()) };
-    let newest = newest_membership(wal, store, last)?;
+    let newest = Memberships::read(store, wal)?.newest();
     let mut others: Vec<u64> = newest.nodes.iter().map(|node| node.id).collect();
     others.retain(|id| *id != member_id);
     if others.is_empty() && !newest.nodes.is_empty() {
@@ -115,25 +113,4 @@ fn remove_others(
          lost, so look for revoked certificates that are valid again in 'kvctl cert list'"
     );
     Ok(())
-}
-
-/// Returns the newest membership in the log, or else that of the state.
-pub fn newest_membership(wal: &Wal, store: &Store, last: LogId) -> anyhow::Result<Membership> {
-    let mut newest = store.membership().map(|(_, membership)| membership).unwrap_or_default();
-    let purged = wal.purged().map_or(0, |purged| purged.index);
-    let mut next = store.applied().index.max(purged) + 1;
-    while next <= last.index {
-        let entries = wal.read(next, last.index + 1, READ_BYTES)?;
-        for (id, payload) in entries {
-            if payload.first() == Some(&MEMBERSHIP) {
-                let entry =
-                    Entry::decode(&payload).map_err(|what| anyhow!("entry {id}: {what}"))?;
-                if let Entry::Membership(membership) = entry {
-                    newest = membership;
-                }
-            }
-            next = id.index + 1;
-        }
-    }
-    Ok(newest)
 }

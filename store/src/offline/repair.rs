@@ -19,7 +19,7 @@ use super::salvage::{self, BaseState};
 use crate::boot::{self, StatePaths};
 use crate::datadir::{DataDir, DataDirError, Identity};
 use crate::disk::{Disk, RealDisk, remove_all};
-use crate::entry::Entry;
+use crate::memberships::Memberships;
 use crate::mvcc::Store;
 use crate::snapshot::{self, RESTORE_REVISION_BUMP, Source, WithBumpedRevision};
 use crate::wal::{self, NewLog, ReadableRecord, SalvageReport};
@@ -107,34 +107,6 @@ impl DamagedLog {
         };
         report_step(&format!("the log was rewritten; the old one is kept as {}", aside.display()));
         Ok(base.is_engine && is_lossless)
-    }
-}
-
-/// Memberships that may be in force, each with the index of its entry.
-struct Memberships(Vec<(u64, Membership)>);
-
-impl Memberships {
-    fn of(store: &Store) -> Self {
-        Self(store.membership().into_iter().map(|(at, members)| (at.index, members)).collect())
-    }
-
-    fn add_record(&mut self, record: ReadableRecord<'_>) {
-        match record {
-            ReadableRecord::Truncate(last) => self.0.retain(|(index, _)| *index <= last),
-            ReadableRecord::Entry(id, payload) => {
-                if let Ok(Entry::Membership(members)) = Entry::decode(payload) {
-                    self.0.push((id.index, members));
-                }
-            }
-        }
-    }
-
-    /// Returns the largest membership that may be in force: the last committed one, or any after
-    /// it.
-    fn largest(mut self, committed: u64) -> Option<Membership> {
-        let first = self.0.iter().rposition(|(index, _)| *index <= committed).unwrap_or(0);
-        let last = self.0.drain(first..).map(|(_, members)| members);
-        last.max_by_key(|members| members.nodes.len())
     }
 }
 

@@ -3,13 +3,10 @@
 use std::path::Path;
 use std::sync::Arc;
 
-use anyhow::{Context, ensure};
+use anyhow::{Context, bail, ensure};
 use base::text;
-use store::boot::open_engine_read_only;
-use store::disk::RealDisk;
-use store::entry::Entry;
-use store::mvcc::StoreOptions;
-use store::wal::{ReadableRecord, read_damaged};
+use store::datadir::{DataDir, Identity};
+use store::offline::repair::DamagedLog;
 
 use super::arguments::Arguments;
 use super::machine::Machine;
@@ -47,8 +44,11 @@ pub(super) fn run(arguments: &Arguments, machine: &Machine) -> anyhow::Result<()
     set_bootstrap_options(arguments, machine, has_authority, &mut settings)?;
     let config = member_settings::check(&settings)?;
     machine.check_can_start(&config)?;
-    if machine.identity.is_some() && machine.previous.given("pki-dir").is_none() && !has_peers {
-        check_is_alone(machine)?;
+    if let Some(identity) = machine.identity
+        && machine.previous.given("pki-dir").is_none()
+        && !has_peers
+    {
+        check_is_alone(machine, identity)?;
     }
 
     let authority = machine.authority(arguments)?;
@@ -159,7 +159,7 @@ pub(super) fn own_address(arguments: &Arguments, machine: &Machine) -> anyhow::R
 }
 
 /// Refuses a member of a larger cluster: the others would not accept its new certificates.
-fn check_is_alone(machine: &Machine) -> anyhow::Result<()> {
+fn check_is_alone(machine: &Machine, identity: Identity) -> anyhow::Result<()> {
     let members = if machine.is_service_running() {
         let old = member_settings::check(&machine.previous)?;
         let (listen_url, connector) = (&old.listen_peer_urls[0], Connector::new(&old.peer_tls)?);
@@ -174,7 +174,7 @@ fn check_is_alone(machine: &Machine) -> anyhow::Result<()> {
             .members
             .len()
     } else {
-        stored_members(&machine.data_dir)?
+        stored_members(&machine.data_dir, identity)?
     };
     let members = members.max(member_settings::check(&machine.previous)?.initial_cluster.len());
     ensure!(
@@ -186,25 +186,16 @@ fn check_is_alone(machine: &Machine) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Returns the number of members in the data of a stopped member: in its log, or else in its engine.
-fn stored_members(data_dir: &Path) -> anyhow::Result<usize> {
-    let engine = open_engine_read_only(&data_dir.join("member/db"), StoreOptions::default());
-    let engine = engine.ok().flatten();
-    let applied = engine.as_ref().map(|store| store.applied()).unwrap_or_default();
-    let mut members = engine.map_or(0, |store| store.members().len());
-    let log = read_damaged(&RealDisk, &data_dir.join("member/wal"), applied, &mut |record| {
-        if let ReadableRecord::Entry(_, payload) = record
-            && let Ok(Entry::Membership(membership)) = Entry::decode(payload)
-        {
-            members = membership.nodes.len();
-        }
-    })?;
-    ensure!(
-        members > 0 && log.damage.is_none(),
-        "cannot read the members from {}; start and stop the member once, and repeat this command",
-        quoted(data_dir)
-    );
-    Ok(members)
+/// Returns the number of members in the data of a stopped member.
+fn stored_members(data_dir: &Path, identity: Identity) -> anyhow::Result<usize> {
+    let log = DamagedLog::read(&DataDir::open_existing(data_dir)?, identity, false)?;
+    match (log.members, log.report.damage) {
+        (Some(members), None) => Ok(members.nodes.len()),
+        _ => bail!(
+            "cannot read the members from {}; start and stop the member once, and repeat this command",
+            quoted(data_dir)
+        ),
+    }
 }
 
 /// Returns the text with the command for further machines.
