@@ -42,7 +42,6 @@ pub mod config;
 mod memory;
 
 mod allocator;
-mod atomic_file;
 mod blocking_threads;
 mod consensus;
 pub mod limits;
@@ -50,6 +49,7 @@ pub mod observer;
 mod rpc;
 mod stop;
 
+mod atomic_file;
 mod remedy;
 mod ticks;
 mod versions;

@@ -11,15 +11,15 @@
 //!
 //! 1 and 2 are etcd's. `server/kvd.service` does not restart the process after 2 or 78.
 
-use std::fs::File;
-use std::io::Write as _;
 use std::path::PathBuf;
 use std::sync::OnceLock;
 
 use store::Fatal;
 use store::boot::{self, StatePaths};
-use store::datadir::DataDirError;
+use store::datadir::{DataDirError, markers};
 use tokio::sync::SetOnce;
+
+use crate::atomic_file::replace_file;
 
 /// The exit code when the operator has to act before this member can run again: `EX_CONFIG` of
 /// `sysexits.h`, which systemd shows as `78/CONFIG`.
@@ -100,35 +100,24 @@ pub fn exit_permanently(why: &str) -> ! {
     exit(why, EXIT_PERMANENT)
 }
 
-/// File in the folder `member` that says why this member must not run under its ID again.
-pub const LOST_MARK: &str = "LOST-ENTRIES";
-
-/// That folder, if the member has `--self-repair`.
+/// The data directory, if the member has `--self-repair`.
 static SELF_REPAIRING: OnceLock<PathBuf> = OnceLock::new();
 
 /// From here on, [`exit_without_entries`] leaves the loss to the next start.
-pub fn repair_after_loss(member_folder: PathBuf) {
+pub fn repair_after_loss(data_dir: PathBuf) {
     // A process has one data directory.
-    let _ = SELF_REPAIRING.set(member_folder);
+    let _ = SELF_REPAIRING.set(data_dir);
 }
 
 /// Ends a member whose disk has lost entries that it had acknowledged. With `--self-repair`, it records
 /// `what`, and exits so that its supervisor restarts it. Otherwise it logs `explanation`, and stays down.
 pub fn exit_without_entries(what: &str, explanation: &str) -> ! {
-    let Some(folder) = SELF_REPAIRING.get() else {
+    let Some(data_dir) = SELF_REPAIRING.get() else {
         exit_permanently(&format!("{explanation}. {}", crate::remedy::SELF_REPAIR))
     };
-    let mark = || {
-        let mut file = File::create(folder.join(LOST_MARK))?;
-        file.write_all(what.as_bytes())?;
-        file.sync_all()?;
-        File::open(folder)?.sync_all()
-    };
-    match mark() {
+    match replace_file(&markers::LOST_ENTRIES.path(data_dir), what, 0o600) {
         Ok(()) => abort_process(&format!("{what}; the next start replaces this member")),
-        Err(error) => {
-            exit_permanently(&format!("cannot write {LOST_MARK} ({error}); {explanation}"))
-        }
+        Err(error) => exit_permanently(&format!("{error:#}; {explanation}")),
     }
 }
 

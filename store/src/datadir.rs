@@ -25,13 +25,14 @@ use layout::{Layout, MEMBER};
 
 pub use builder::DataDirBuilder;
 pub use exchange::exchange_member;
-pub use layout::unused_name;
+pub use layout::{member_folder, unused_name, wal_folder};
 pub use replacement::Replacement;
 
 mod builder;
 mod exchange;
 mod layout;
 mod log_dir;
+pub mod markers;
 mod replacement;
 
 /// Format version that this code writes, and the newest that it can read.

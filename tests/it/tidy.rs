@@ -118,7 +118,7 @@ const LAYERS: &[(&str, &str)] = &[
     ),
     (
         "server/src/",
-        "main lib cli process http api ops maintenance replica raft lease watch history auth storage net telemetry config memory allocator atomic_file blocking_threads consensus limits observer rpc stop remedy ticks versions",
+        "main lib cli process http api ops maintenance replica raft lease watch history auth storage net telemetry config memory allocator blocking_threads consensus limits observer rpc stop atomic_file remedy ticks versions",
     ),
     ("utl/src/", "main cmd create source member print format signals failure program"),
 ];

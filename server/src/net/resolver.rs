@@ -12,11 +12,9 @@ use std::sync::Mutex;
 use std::time::Duration;
 
 use base::panics::lock;
+use store::datadir::markers;
 use tokio::sync::watch;
 use tokio::time::Instant;
-
-/// File in the data directory with the [`known_addresses`], as JSON.
-pub const ADDRESSES_FILE: &str = "member/addresses.json";
 
 /// Age of a lookup from which on the last addresses are used instead of waiting for it.
 const PROMPT_ANSWER_TIME: Duration = Duration::from_millis(200);
@@ -114,9 +112,9 @@ pub fn known_addresses() -> KnownAddresses {
     resolved.map(|(name, host)| (name.clone(), host.addresses.clone())).collect()
 }
 
-/// Returns the addresses in the [`ADDRESSES_FILE`]. It is only a hint, so a damaged one counts as empty.
+/// Returns the addresses in [`markers::ADDRESSES`]. It is only a hint, so a damaged one counts as empty.
 pub fn saved_addresses(data_dir: &Path) -> KnownAddresses {
-    let json = std::fs::read(data_dir.join(ADDRESSES_FILE)).unwrap_or_default();
+    let json = std::fs::read(markers::ADDRESSES.path(data_dir)).unwrap_or_default();
     serde_json::from_slice(&json).unwrap_or_default()
 }
 

@@ -8,7 +8,7 @@ use anyhow::{Context, anyhow};
 use base::text;
 use store::Fatal;
 use store::boot::{self, StatePaths};
-use store::datadir::{DataDir, DataDirError};
+use store::datadir::{DataDir, DataDirError, markers, wal_folder};
 use store::memberships::Memberships;
 use store::mvcc::{Store, StoreOptions};
 use store::wal::{Recovered, Wal, WalOptions};
@@ -21,20 +21,16 @@ use crate::raft::membership::request::Node;
 use crate::raft::peer::pages::Process;
 use crate::raft::{self, Identity, types};
 use crate::remedy;
-use crate::stop::{self, LOST_MARK, LostEntries, PermanentFailure};
+use crate::stop::{self, LostEntries, PermanentFailure};
 use crate::storage::ENGINE_STALL_TIMEOUT;
 use crate::storage::snapshots::Snapshots;
 use crate::storage::space::Space;
 use crate::storage::store_handle::StoreHandle;
 use crate::versions::Versions;
 
-/// File in the folder `member` of a member that has replaced a damaged one. Its log is empty at first, but
-/// it neither founds a cluster nor has to look for one.
-pub const SUCCESSOR_MARK: &str = "SUCCESSOR";
-
 /// Error of a member without its log, which may have lost votes and entries that it acknowledged.
 fn lost_log_error(config: &Config, stored_identity: Option<Identity>, what: &str) -> anyhow::Error {
-    let wal = config.data_dir.join("member/wal");
+    let wal = wal_folder(&config.data_dir);
     let what = format!("{}: {what}", wal.display());
     LostEntries { what, remedy: replacement_instructions(config, stored_identity) }.into()
 }
@@ -153,12 +149,12 @@ impl Member {
             return Err(missing_log_error(config, stored_identity, &data_dir));
         }
 
-        if let Ok(what) = std::fs::read(data_dir.member().join(LOST_MARK)) {
+        if let Ok(what) = std::fs::read(markers::LOST_ENTRIES.path(data_dir.path())) {
             let what = String::from_utf8_lossy(&what);
             return Err(lost_log_error(config, stored_identity, &what));
         }
         if config.self_repair {
-            stop::repair_after_loss(data_dir.member());
+            stop::repair_after_loss(config.data_dir.clone());
         }
 
         let (wal, recovered) = open_log(config, &data_dir, stored_identity)?;
@@ -166,7 +162,7 @@ impl Member {
         boot::adopt_snapshot(&paths, &wal, &recovered)?;
         let has_entries = wal.last().is_some();
         let takeover = takeover::read_record(&data_dir)?;
-        let is_successor = data_dir.member().join(SUCCESSOR_MARK).exists();
+        let is_successor = markers::SUCCESSOR.exists(data_dir.path());
         let has_begun = has_entries || takeover.is_some() || is_successor;
         let Origin { identity, founders } =
             bootstrap::origin(config, stored_identity, has_begun, transport)?;

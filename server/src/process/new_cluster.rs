@@ -9,7 +9,7 @@
 //! mark beside the data, and a start without it removes the mark.
 
 use std::fs::{self, File};
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::sync::mpsc;
 
 use anyhow::Context;
@@ -17,6 +17,7 @@ use base::text;
 use prost::Message;
 use proto::internal::{MemberNode, Membership, VoterSet};
 use store::LogId;
+use store::datadir::markers;
 use store::entry::MEMBERSHIP;
 use store::memberships::Memberships;
 use store::mvcc::Store;
@@ -24,14 +25,11 @@ use store::wal::Wal;
 
 use crate::config::{Config, Url};
 
-/// Returns the path of the file that exists if the last start had the option.
-fn mark(config: &Config) -> PathBuf {
-    config.data_dir.join("member/FORCED")
-}
-
 /// Returns the warning about the option if the last start had it, too.
 pub fn left_over_warning(config: &Config) -> Option<String> {
-    let mark = std::path::absolute(mark(config)).ok().filter(|mark| mark.exists())?;
+    let mark = std::path::absolute(markers::FORCED.path(&config.data_dir))
+        .ok()
+        .filter(|mark| mark.exists())?;
     Some(format!(
         "has no effect, because the last start had it, too; remove it from the settings. To force a new \
          cluster again, run `rm {}` and restart the member",
@@ -48,7 +46,7 @@ pub fn force_once(
     wal: &Wal,
     store: &Store,
 ) -> anyhow::Result<()> {
-    let mark = mark(config);
+    let mark = markers::FORCED.path(&config.data_dir);
     match (config.force_new_cluster, left_over_warning(config)) {
         (false, None) => {}
         (false, Some(_)) => {

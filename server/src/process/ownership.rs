@@ -8,14 +8,14 @@ use base::text::shell_word;
 use rustix::fs::{Access, access};
 use rustix::process::{getegid, geteuid};
 use store::Fatal;
-use store::datadir::DataDirError;
+use store::datadir::{DataDirError, member_folder};
 
 use crate::config::Config;
 
 /// Returns the problem and its remedy if this process may not use a file of the member that another user owns.
 pub fn foreign_file(config: &Config) -> Option<(String, String)> {
     let dir = &config.data_dir;
-    let in_dir = is_foreign(dir).then(|| dir.clone()).or_else(|| find(&dir.join("member")));
+    let in_dir = is_foreign(dir).then(|| dir.clone()).or_else(|| find(&member_folder(dir)));
     let (top, file) = in_dir.map(|file| (dir, file)).or_else(|| {
         let log = config.wal_dir.as_ref()?;
         Some((log, find(log)?))

@@ -12,6 +12,7 @@ use std::time::Duration;
 
 use base::text;
 use futures_util::future::join_all;
+use store::datadir::markers;
 use tokio::sync::mpsc;
 
 use super::bootstrap;
@@ -22,18 +23,16 @@ use crate::net::tls::Connector;
 use crate::raft::{FoundPeer, Identity};
 use crate::replica::ReplicaContext;
 
-/// File in the data directory with peer URLs, separated by commas or white space.
-const URLS_FILE: &str = "member/PEER-URLS";
 const RETRY_PAUSE: Duration = Duration::from_secs(1);
 
 /// Writes the URLs for the next start of the member.
 pub fn write_urls(data_dir: &Path, urls: &[String]) -> anyhow::Result<()> {
-    replace_file(&data_dir.join(URLS_FILE), &(urls.join("\n") + "\n"), 0o644)
+    replace_file(&markers::PEER_URLS.path(data_dir), &(urls.join("\n") + "\n"), 0o644)
 }
 
 /// Returns the URLs from [`write_urls`], unless the member has found the others since.
 pub fn pending_urls(data_dir: &Path) -> Vec<Url> {
-    read_urls(&data_dir.join(URLS_FILE)).unwrap_or_default()
+    read_urls(&markers::PEER_URLS.path(data_dir)).unwrap_or_default()
 }
 
 pub struct PeerSearch {
@@ -46,7 +45,7 @@ pub struct PeerSearch {
 impl PeerSearch {
     /// Asks the URLs in the file, if there is one, until this member has caught up with a leader.
     pub async fn run(self, data_dir: &Path) {
-        let file = data_dir.join(URLS_FILE);
+        let file = markers::PEER_URLS.path(data_dir);
         if !file.exists() {
             return;
         }

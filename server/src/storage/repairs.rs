@@ -9,10 +9,10 @@ use base::panics::lock;
 use base::text;
 use client::health::REPAIR_MEMORY_DAYS;
 use serde::{Deserialize, Serialize};
+use store::datadir::markers;
 
 use crate::atomic_file::replace_file;
 
-const FILE: &str = "repairs.json";
 /// Limits the file on a card that fails all the time.
 const RECORDS_MAX: usize = 100;
 
@@ -46,7 +46,7 @@ pub struct Repairs {
 impl Repairs {
     /// A file that cannot be read counts as empty.
     pub fn load(data_dir: &Path) -> Self {
-        let file = data_dir.join(FILE);
+        let file = markers::REPAIRS.path(data_dir);
         let stored = std::fs::read(&file).ok().and_then(|json| serde_json::from_slice(&json).ok());
         Self { file, records: Mutex::new(stored.unwrap_or_default()), unhealed: Mutex::default() }
     }
@@ -104,7 +104,7 @@ mod tests {
     fn repairs_outlast_a_restart_and_count_once_until_they_are_old() {
         let folder = tempfile::tempdir().unwrap();
         let old = r#"[{"time":1,"damage":"long ago","outcome":""}]"#;
-        std::fs::write(folder.path().join(FILE), old).unwrap();
+        std::fs::write(markers::REPAIRS.path(folder.path()), old).unwrap();
         for (damage, outcome) in [("first", "a"), ("first", "a"), ("first", "b"), ("second", "b")] {
             Repairs::load(folder.path()).record_attempt(damage, outcome);
         }

@@ -9,7 +9,8 @@ use std::ops::Deref;
 use std::path::{Path, PathBuf};
 use std::sync::Mutex;
 
-use super::layout::{self, Layout, MEMBER, UNFINISHED_MARK, is_marked};
+use super::layout::{self, Layout, MEMBER};
+use super::markers::UNFINISHED;
 use super::{DataDir, DataDirError, Identity, LOCK, VERSION, io_error, log_dir, make_dir};
 use crate::disk::remove_all;
 
@@ -85,14 +86,14 @@ impl DataDirBuilder {
 
     /// Removes the mark from a complete directory. This needs no disk space.
     pub fn finish(mut self) -> Result<(), DataDirError> {
-        remove(&self.path().join(UNFINISHED_MARK))?;
+        remove(&UNFINISHED.path(self.path()))?;
         self.sync()?;
         self.is_finished = true;
         Ok(())
     }
 
     fn mark(&self) -> Result<(), DataDirError> {
-        let path = self.path().join(UNFINISHED_MARK);
+        let path = UNFINISHED.path(self.path());
         let made = File::create(&path).and_then(|file| file.sync_all());
         made.map_err(|error| io_error("write", &path, error))?;
         self.sync()
@@ -129,8 +130,7 @@ impl Drop for DataDirBuilder {
         // The relevant error has been returned already. If something cannot be removed, the
         // directory stays marked.
         if self.clear().is_ok() {
-            let _ =
-                remove(&self.member()).and_then(|()| remove(&self.path().join(UNFINISHED_MARK)));
+            let _ = remove(&self.member()).and_then(|()| remove(&UNFINISHED.path(self.path())));
         }
         for dir in &self.created_directories {
             let _ = fs::remove_dir(dir);
@@ -139,7 +139,7 @@ impl Drop for DataDirBuilder {
 }
 
 fn check_empty(path: &Path) -> Result<(), DataDirError> {
-    if is_marked(path) {
+    if UNFINISHED.exists(path) {
         return Ok(());
     }
     for found in layout::names(path)? {

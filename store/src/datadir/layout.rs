@@ -14,6 +14,7 @@ use std::io::ErrorKind;
 use std::os::unix::fs::symlink;
 use std::path::{Path, PathBuf};
 
+use super::markers::UNFINISHED;
 use super::{
     DataDirError, Identity, LOCK, Lock, VERSION, io_error, lock, lock_without_pid, make_dir,
     read_version,
@@ -65,12 +66,22 @@ impl Layout {
     }
 }
 
+/// Returns the folder in which a member that has opened `data_dir` has its files.
+pub fn member_folder(data_dir: &Path) -> PathBuf {
+    data_dir.join(MEMBER)
+}
+
+/// Returns the folder of that member's log, or the link to it.
+pub fn wal_folder(data_dir: &Path) -> PathBuf {
+    member_folder(data_dir).join("wal")
+}
+
 /// Determines the layout.
 ///
 /// # Errors
 /// If the directory is unfinished, was written by another program, or has lost its `VERSION`.
 pub(super) fn find(path: &Path) -> Result<Layout, DataDirError> {
-    if is_marked(path) {
+    if UNFINISHED.exists(path) {
         // The process that builds the directory may still be running.
         return match check_unused(path) {
             Err(locked @ DataDirError::Locked { .. }) => Err(locked),
@@ -242,10 +253,4 @@ fn sync_both(path: &Path) -> Result<(), DataDirError> {
 pub(super) fn sync(dir: &Path) -> Result<(), DataDirError> {
     let synced = File::open(dir).and_then(|dir| dir.sync_all());
     synced.map_err(|error| io_error("sync", dir, error))
-}
-
-pub(super) const UNFINISHED_MARK: &str = "UNFINISHED";
-
-pub(super) fn is_marked(path: &Path) -> bool {
-    path.join(UNFINISHED_MARK).exists()
 }

@@ -9,6 +9,7 @@ use anyhow::{Context, anyhow, ensure};
 use base::{programs, text};
 use rustix::fs::{Access, access};
 use rustix::io::Errno;
+use store::datadir::member_folder;
 
 use super::systemd::{self, run};
 
@@ -62,7 +63,7 @@ impl Directories<'_> {
     /// files keep their owners, because a directory may be the root of a disk.
     pub(super) fn prepare(&self) -> anyhow::Result<()> {
         let Some(owner) = self.owner()? else { return Ok(()) };
-        let member = self.data_dir.join("member");
+        let member = member_folder(self.data_dir);
         for (_, dir) in self.all() {
             // If the member has data, a directory is missing because its disk is not mounted.
             if !member.exists() {

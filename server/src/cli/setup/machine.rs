@@ -168,7 +168,7 @@ impl Machine {
     /// Lets the member start without data, because a cluster has admitted it.
     pub(super) fn forget_earlier_start(&self) {
         // Usually there is none.
-        let _ = fs::remove_file(self.pki_dir().join(pki::STARTED_MARK));
+        let _ = fs::remove_file(pki::started_mark(&self.pki_dir()));
     }
 
     /// Returns systemd's state of the service, such as `active`. Empty without a service.

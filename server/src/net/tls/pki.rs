@@ -23,6 +23,7 @@ use rcgen::{
 };
 use rustls::pki_types::pem::PemObject as _;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
+use store::datadir::markers;
 
 use super::ca_key::CaKey;
 use super::check_issued;
@@ -37,8 +38,6 @@ pub const MEMBER_CERTIFICATE: &str = "member.crt";
 pub const MEMBER_KEY: &str = "member.key";
 pub const CLIENT_CERTIFICATE: &str = "client.crt";
 pub const CLIENT_KEY: &str = "client.key";
-/// File that exists once the member has served with these certificates.
-pub const STARTED_MARK: &str = "STARTED";
 
 /// Common name of all members. The peer port accepts no other, so a client cannot act as a member.
 pub const MEMBER_NAME: &str = "kvd-member";
@@ -54,6 +53,11 @@ const LOCAL_HOSTS: [&str; 3] = ["localhost", "127.0.0.1", "::1"];
 const CA_YEARS: u32 = 50;
 /// Long, because copies of this certificate on other machines are not renewed.
 const CLIENT_YEARS: u32 = 10;
+
+/// Returns the file that exists once the member has served with the certificates in `dir`.
+pub fn started_mark(dir: &Path) -> PathBuf {
+    dir.join(markers::STARTED.file_name())
+}
 
 /// The CA of a cluster, in PEM.
 #[derive(Clone, PartialEq, serde::Deserialize, serde::Serialize)]

@@ -75,7 +75,7 @@ impl AutoReplace {
     }
 }
 
-/// Keeps the client URLs of the other members in the file `pki::STARTED_MARK`, for a start without data.
+/// Keeps the client URLs of the other members in the file [`pki::started_mark`], for a start without data.
 pub(super) async fn keep_addresses(replica: Replica, pki_dir: PathBuf, own_id: u64) {
     let mut written = addresses(&pki_dir).iter().map(|url| format!("{url}\n")).collect();
     let mut has_failed = false;
@@ -83,7 +83,7 @@ pub(super) async fn keep_addresses(replica: Replica, pki_dir: PathBuf, own_id: u
         let others = replica.store().members().into_iter().filter(|member| member.id != own_id);
         let urls: String = others.flat_map(|it| it.client_urls).map(|url| url + "\n").collect();
         if urls != written {
-            let mark = pki_dir.join(pki::STARTED_MARK);
+            let mark = pki::started_mark(&pki_dir);
             let write = move || replace_file(&mark, &urls, 0o644).map(|()| urls);
             match tokio::task::spawn_blocking(write).await {
                 Ok(Ok(urls)) => (written, has_failed) = (urls, false),
@@ -99,7 +99,7 @@ pub(super) async fn keep_addresses(replica: Replica, pki_dir: PathBuf, own_id: u
 
 /// Returns the client URLs that the other members had when this one last ran.
 pub fn addresses(pki_dir: &Path) -> Vec<Url> {
-    let mark = text::read(&pki_dir.join(pki::STARTED_MARK)).unwrap_or_default();
+    let mark = text::read(&pki::started_mark(pki_dir)).unwrap_or_default();
     mark.lines().filter_map(|line| Url::parse(line).ok()).collect()
 }
 

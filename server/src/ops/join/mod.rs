@@ -67,7 +67,7 @@ pub async fn start(
     tokio::spawn(standby::publish_own(replica.clone(), id, config.join.is_standby));
     tokio::spawn(membership::finish_join(replica.clone(), config.join.clone(), connector, id));
     let (Some(dir), Some(joining)) = (&config.join.pki_dir, joining) else { return };
-    let mark = dir.join(pki::STARTED_MARK);
+    let mark = pki::started_mark(dir);
     if !mark.exists()
         && let Err(error) = replace_file(&mark, "", 0o644)
     {
@@ -89,7 +89,7 @@ pub async fn start(
 /// Refuses a member without data that has run before. It would found a second cluster, which clients
 /// could not distinguish from the first: both have the same CA and the same IDs.
 pub fn check_never_started(pki_dir: &Path, name: &str) -> Result<(), PermanentFailure> {
-    if !pki_dir.join(pki::STARTED_MARK).exists() {
+    if !pki::started_mark(pki_dir).exists() {
         return Ok(());
     }
     let name = text::shell_word(name);

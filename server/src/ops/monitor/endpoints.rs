@@ -7,10 +7,11 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use client::health::MEMBER_ENDPOINTS_FILE;
+use store::datadir::markers;
 
 use super::Monitor;
 use crate::atomic_file::replace_file;
-use crate::net::resolver::{self, ADDRESSES_FILE, KnownAddresses};
+use crate::net::resolver::{self, KnownAddresses};
 
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
@@ -47,7 +48,7 @@ pub async fn keep_writing(monitor: Monitor, data_dir: PathBuf) {
 
 /// These are needed most after a power cut.
 async fn save_addresses(data_dir: &Path, addresses: &KnownAddresses) {
-    let path = data_dir.join(ADDRESSES_FILE);
+    let path = markers::ADDRESSES.path(data_dir);
     let json = serde_json::to_string(addresses).expect("names and addresses can be encoded");
     let save = move || replace_file(&path, &json, 0o600);
     if let Ok(Err(error)) = tokio::task::spawn_blocking(save).await {

@@ -26,6 +26,7 @@ use std::time::Duration;
 use futures_util::future::BoxFuture;
 use proto::etcdserverpb::StatusResponse;
 use rustix::fs::{FsWord, statfs};
+use store::datadir::{markers, wal_folder};
 
 use self::notify::SentNotifications;
 use self::report::CertificateFiles;
@@ -73,12 +74,13 @@ pub struct MonitorState {
 
 impl MonitorState {
     pub fn open(config: &Config, tls: &TlsContexts, repairs: Arc<Repairs>) -> MonitorState {
-        let (dir, clients) = (config.data_dir.join("member"), &config.client_tls);
+        let dir = &config.data_dir;
+        let clients = &config.client_tls;
         let sent = |notify: &NotifyConfig| {
-            SentNotifications::load(dir.join("notifications.json"), &notify.url)
+            SentNotifications::load(markers::NOTIFICATIONS.path(dir), &notify.url)
         };
         MonitorState {
-            wear: WearCounter::load(dir.join("wear.json"), config.monitor.endurance_bytes),
+            wear: WearCounter::load(markers::WEAR.path(dir), config.monitor.endurance_bytes),
             repairs,
             notify_error: Mutex::default(),
             lost_address: Mutex::default(),
@@ -86,7 +88,7 @@ impl MonitorState {
             sightings: other_clusters::Sightings::default(),
             acceptors: tls.clients.iter().chain(&tls.members).cloned().collect(),
             has_force_new_cluster: config.force_new_cluster,
-            is_log_on_btrfs: is_on_btrfs(&dir.join("wal")),
+            is_log_on_btrfs: is_on_btrfs(&wal_folder(dir)),
             sent: config.monitor.notify.as_ref().map(sent),
             directory: OwnDirectory::open(config),
             connector: tls.to_members.clone(),

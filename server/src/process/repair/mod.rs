@@ -16,9 +16,8 @@ mod single;
 use std::collections::BTreeSet;
 
 use base::text;
-use client::health::MEMBER_ENDPOINTS_FILE;
 use store::Fatal;
-use store::datadir::DataDir;
+use store::datadir::{DataDir, markers};
 use store::entry::Entry;
 use store::error::describe_fatal;
 use store::offline::repair::{self, DamagedLog};
@@ -30,7 +29,7 @@ use crate::config::{Config, Url};
 use crate::net::listeners::BoundListeners;
 use crate::net::tls::TlsContexts;
 use crate::remedy;
-use crate::stop::{EXIT_PERMANENT, LOST_MARK, LostEntries, PermanentFailure, exit_code};
+use crate::stop::{EXIT_PERMANENT, LostEntries, PermanentFailure, exit_code};
 use crate::storage::mounts;
 use crate::storage::repairs::Repairs;
 
@@ -106,11 +105,10 @@ impl Patient<'_> {
     /// have reported the loss.
     fn is_alone(&self, log: &DamagedLog) -> bool {
         let Some(members) = &log.members else { return false };
-        let endpoints =
-            text::read(&self.dir.path().join(MEMBER_ENDPOINTS_FILE)).unwrap_or_default();
+        let endpoints = text::read(&markers::ENDPOINTS.path(self.dir.path())).unwrap_or_default();
         members.nodes.iter().all(|node| node.id == log.identity.member_id)
             && endpoints.lines().count() <= self.config.advertise_client_urls.len()
-            && !self.dir.member().join(LOST_MARK).exists()
+            && !markers::LOST_ENTRIES.exists(self.dir.path())
     }
 
     /// Returns the peer URLs of the other members that intact entries behind the damage name.

@@ -10,7 +10,7 @@ use anyhow::{Context as _, bail};
 use base::text;
 use client::health::TakeoverWait;
 use http::{Request, StatusCode, Uri};
-use store::datadir::{DataDirBuilder, Identity, exchange_member};
+use store::datadir::{DataDirBuilder, Identity, exchange_member, markers};
 use store::disk::{RealDisk, remove_all};
 use store::offline::repair::DamagedLog;
 use store::offline::salvage;
@@ -25,7 +25,6 @@ use crate::net::peer_request;
 use crate::net::tls::{Connector, TlsContexts};
 use crate::ops::join::replacement::{ReplacementRequest, ReplacementResponse};
 use crate::process::lobby::Lobby;
-use crate::process::member::SUCCESSOR_MARK;
 use crate::process::peer_search;
 use crate::raft::peer::pages::{
     DAMAGED_STATUS, PROCESS_HEADER, READABLE_REVISION_HEADER, REPLACEMENT_HEADER, REPLACEMENT_PATH,
@@ -199,7 +198,7 @@ impl Patient<'_> {
                 let _ = fs::write(builder.member().join(name), content);
             }
         }
-        File::create(builder.member().join(SUCCESSOR_MARK))?;
+        File::create(markers::SUCCESSOR.path(builder.path()))?;
         builder.complete(new)?;
         let new_member = builder.member();
         builder.finish()?;

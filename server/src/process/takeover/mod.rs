@@ -35,7 +35,7 @@ use base::text;
 use etcd_data::{Error, SourceData, check_free_space, needed_bytes};
 use store::Fatal;
 use store::boot::{self, InitProgress};
-use store::datadir::{DataDir, Identity, Replacement, unused_name};
+use store::datadir::{DataDir, Identity, Replacement, markers, member_folder, unused_name};
 
 pub use self::etcd_member::EtcdMember;
 use self::meeting::Meeting;
@@ -49,8 +49,6 @@ use crate::stop::PermanentFailure;
 
 /// Interval between two log lines about the progress.
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(10);
-/// File in `member` with the offer that has won, for members that come late.
-const RECORD_FILE: &str = "takeover";
 
 /// Takes over the data of etcd in the data directory, if there is any.
 ///
@@ -113,7 +111,7 @@ pub fn take_over(
         }
 
         if winner.members.len() > 1 {
-            let record = replacement.builder().member().join(RECORD_FILE);
+            let record = markers::TAKEOVER.path(replacement.builder().path());
             replace_file(&record, &serde_json::to_string(&winner)?, 0o600)?;
         }
         log_rollback_command(path, &replacement.finish(identity)?);
@@ -146,7 +144,7 @@ fn convert(
 
 /// Returns the offer that has won, as JSON, if this member has taken over an etcd together with others.
 pub fn read_record(data_dir: &DataDir) -> anyhow::Result<Option<String>> {
-    let path = data_dir.member().join(RECORD_FILE);
+    let path = markers::TAKEOVER.path(data_dir.path());
     match std::fs::read_to_string(&path) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
         read => read.map(Some).with_context(|| format!("cannot read {}", path.display())),
@@ -170,7 +168,7 @@ pub fn warn_of_database_of_etcd(data_dir: &DataDir) {
 fn rollback_command(path: &Path, etcd_files: &Path) -> String {
     let absolute = |path: &Path| std::path::absolute(path).unwrap_or_else(|_| path.to_owned());
     let path = &absolute(path);
-    let names = [path.join("member"), unused_name(path, "member.kvd-"), absolute(etcd_files)];
+    let names = [member_folder(path), unused_name(path, "member.kvd-"), absolute(etcd_files)];
     let [member, own, etcd_files] = names.map(text::shell_word);
     format!("mv {member} {own} && mv {etcd_files} {member}")
 }
