@@ -358,7 +358,6 @@ fn spawn_monitor_tasks(
 ) {
     monitor.publish_report(report);
     tokio::spawn(monitor::activity::keep_sampling(monitor.clone(), wal.clone()));
-    tokio::spawn(monitor::endpoints::keep_writing(monitor.clone(), config.data_dir.clone()));
     tokio::spawn(monitor::other_clusters::keep_searching(monitor.clone()));
     tokio::spawn(monitor::wear::keep_saving(monitor.state.clone()));
     if let Some(notify) = config.monitor.notify.clone() {

@@ -13,12 +13,14 @@
 //! | `lobby.rs` | answers on the ports while a takeover or a repair waits for the other members |
 //! | `repair` | with `--self-repair`, gets a member with damaged files running again |
 //! | `rejoin.rs` | has a member replaced that has lost its data |
+//! | `upkeep.rs`, `own_directory.rs` | look after the data directory while the member runs |
 
 pub mod bootstrap;
 mod discovery;
 mod lobby;
 pub mod member;
 pub mod new_cluster;
+pub mod own_directory;
 pub mod ownership;
 pub mod peer_search;
 mod rejoin;
@@ -26,5 +28,6 @@ mod repair;
 pub mod server;
 pub mod systemd;
 pub mod takeover;
+mod upkeep;
 
 pub use server::run;

@@ -27,6 +27,7 @@ use crate::process::member::Member;
 use crate::process::peer_search::PeerSearch;
 use crate::process::rejoin::replace_if_data_is_lost;
 use crate::process::systemd::ServiceManager;
+use crate::process::upkeep::Upkeep;
 use crate::process::{repair, takeover};
 use crate::raft::peer::pages::{PeerPages, Process, ReplacementCall, ReportSource};
 use crate::raft::peer::pool::{PEER_PING_INTERVAL, PEER_PING_TIMEOUT};
@@ -67,7 +68,7 @@ pub fn run(config: Config) -> anyhow::Result<()> {
         lock_memory()?;
     }
     let _spans = config.tracing.as_ref().map(Exporter::start).transpose()?;
-    crate::storage::own_directory::check_present(&config)?;
+    super::own_directory::check_present(&config)?;
     crate::net::resolver::load(&config.data_dir);
     // Before the ports are bound: the others replace only a member that does not respond.
     let config = replace_if_data_is_lost(config)?;
@@ -138,6 +139,7 @@ impl Member {
         let clients_runtime = runtime()?;
         let stopped = clients_runtime.block_on(async {
             let serving = tokio::spawn(own_runtime.run(completions));
+            tokio::spawn(Upkeep::new(config, self.store_handle.clone()).run());
             let open = listeners.configure(config, &tls);
             let manager = ServiceManager::from_environment();
             let ready = async {

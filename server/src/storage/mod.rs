@@ -7,7 +7,6 @@ pub mod frame;
 pub mod lineage;
 pub mod maintenance_waker;
 pub mod mounts;
-pub mod own_directory;
 pub mod repairs;
 pub mod snapshots;
 pub mod space;

@@ -11,7 +11,6 @@
 //!   is the search for [`other_clusters`].
 
 pub mod activity;
-pub mod endpoints;
 pub mod notify;
 pub mod other_clusters;
 mod report;
@@ -36,7 +35,6 @@ use crate::net::tls::{Acceptor, Connector, TlsContexts};
 use crate::raft::Identity;
 use crate::raft::peer::pages::{ReportSource, Reporter};
 use crate::replica::Replica;
-use crate::storage::own_directory::OwnDirectory;
 use crate::storage::repairs::Repairs;
 
 pub use self::survey::ClusterSurvey;
@@ -63,7 +61,6 @@ pub struct MonitorState {
     pub sightings: other_clusters::Sightings,
     /// None without `--notify`.
     sent: Option<SentNotifications>,
-    directory: OwnDirectory,
     connector: Arc<Connector>,
     name: String,
     certificate_files: CertificateFiles,
@@ -90,7 +87,6 @@ impl MonitorState {
             has_force_new_cluster: config.force_new_cluster,
             is_log_on_btrfs: is_on_btrfs(&wal_folder(dir)),
             sent: config.monitor.notify.as_ref().map(sent),
-            directory: OwnDirectory::open(config),
             connector: tls.to_members.clone(),
             name: config.name.clone(),
             certificate_files: CertificateFiles::new(config, tls),

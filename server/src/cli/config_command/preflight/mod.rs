@@ -18,8 +18,7 @@ use crate::config::{Config, Error, Location, LogOutput, Url};
 use crate::net::listen::{self, TcpOptions};
 use crate::ops::backup::targets::{Bucket, Directory};
 use crate::process::member::unused_data;
-use crate::process::{bootstrap, new_cluster, ownership};
-use crate::storage::own_directory;
+use crate::process::{bootstrap, new_cluster, own_directory, ownership};
 use crate::telemetry::logging;
 
 pub(super) fn run_checks(settings: &Settings, config: &Config) -> Findings {

@@ -10,11 +10,11 @@ use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 
 use anyhow::ensure;
-use store::datadir::DataDir;
+use store::datadir::{DataDir, member_folder};
 
-use super::mounts;
 use crate::config::Config;
 use crate::stop;
+use crate::storage::mounts;
 
 /// Fails if the member's disk is missing. This comes before all else, because other steps would blame a
 /// missing file.
@@ -46,7 +46,7 @@ pub struct OwnDirectory {
 impl OwnDirectory {
     /// This process must have locked the data directory.
     pub fn open(config: &Config) -> Self {
-        let member = config.data_dir.join("member");
+        let member = member_folder(&config.data_dir);
         let open = |path: PathBuf| File::open(&path).ok().map(|folder| (path, folder));
         let folders = [member.clone(), member.join("wal")].into_iter().filter_map(open).collect();
 
