@@ -19,16 +19,17 @@ use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 use std::sync::Mutex;
 
-use base::text;
-
+use error::io_error;
 use layout::{Layout, MEMBER};
 
 pub use builder::DataDirBuilder;
+pub use error::DataDirError;
 pub use exchange::exchange_member;
 pub use layout::{member_folder, unused_name, wal_folder};
 pub use replacement::Replacement;
 
 mod builder;
+mod error;
 mod exchange;
 mod layout;
 mod log_dir;
@@ -48,160 +49,6 @@ const VERSION_BYTES_MAX: u64 = 4096;
 pub struct Identity {
     pub cluster_id: u64,
     pub member_id: u64,
-}
-
-#[derive(Debug, thiserror::Error)]
-pub enum DataDirError {
-    #[error("the data directory {} is not a directory: give another path or move the file away", .0.display())]
-    NotADirectory(PathBuf),
-    #[error(
-        "cannot {operation} {}: {error}; create the data directory beforehand, accessible only to \
-         the user that runs kvd", path.display()
-    )]
-    NotAccessible { operation: &'static str, path: PathBuf, error: io::Error },
-    #[error(
-        "cannot {operation} {}: the file system is read-only; if `dmesg` shows errors of its disk, the \
-         card is failing and must be replaced, otherwise mount it read-write", path.display()
-    )]
-    ReadOnly { operation: &'static str, path: PathBuf },
-    #[error("cannot {operation} {}: {error}; check the disk, or give another path", path.display())]
-    Io { operation: &'static str, path: PathBuf, error: io::Error },
-    #[error(
-        "the data directory {} is in use by {}: stop that process or give another --data-dir",
-        path.display(), describe_lock_owner(*pid)
-    )]
-    Locked { path: PathBuf, pid: Option<u32> },
-    #[error(
-        "the data directory {} has format {found}, and this kvd supports formats up to {FORMAT}: \
-         start the newer version of kvd that wrote it", path.display()
-    )]
-    NewerFormat { path: PathBuf, found: u32 },
-    #[error(
-        "{} is damaged ({what}): restore the file, or move the data directory away and restore \
-         the member from a snapshot or add it again", path.display()
-    )]
-    DamagedVersion { path: PathBuf, what: String },
-    #[error(
-        "the data directory {} was written by etcd (it contains `member`), and kvd cannot read \
-         it; convert it with `kvutl migrate --from {} --data-dir <new directory>`",
-        path.display(), text::shell_word(path)
-    )]
-    Etcd { path: PathBuf },
-    #[error(
-        "{} has no file VERSION, but contains `{found}`, a name that kvd uses: give another \
-         directory, or restore VERSION from a backup", path.display()
-    )]
-    MissingVersion { path: PathBuf, found: String },
-    #[error(
-        "the data directory {} is unfinished: `kvutl snapshot restore` or `kvutl migrate` was stopped \
-         before its end; run that again", path.display()
-    )]
-    Unfinished { path: PathBuf },
-    #[error(
-        "the data directory {} has a VERSION of its own and one in `member`: move the one with the \
-         older data away, together with the wal, snap and db beside it", path.display()
-    )]
-    TwoVersions { path: PathBuf },
-    #[error(
-        "{} is the folder `member` of a data directory: give the directory above it; if it is a data \
-         directory of an earlier release, rename it", path.display()
-    )]
-    MemberFolder { path: PathBuf },
-    #[error(
-        "the log of this member is in {}, not in {}: to move it, run `mkdir -p {} && mv {}/* {}/ && \
-         rm -d {}`, or {}", log.display(), wanted.display(), text::shell_word(wanted),
-        text::shell_word(log), text::shell_word(wanted), text::shell_word(link),
-        describe_log_option(log, *is_linked)
-    )]
-    LogElsewhere { link: PathBuf, log: PathBuf, wanted: PathBuf, is_linked: bool },
-    #[error(
-        "the log of this member is in {}, and {} has another log, such as the one from before a \
-         restore: rename that directory, and start again", log.display(), wanted.display()
-    )]
-    TwoLogs { log: PathBuf, wanted: PathBuf },
-    #[error(
-        "{} has the log of another member, and this one has none yet: give an empty directory with \
-         --wal-dir", path.display()
-    )]
-    ForeignLog { path: PathBuf },
-    #[error(
-        "the log is in {}, to which {} leads, and that directory does not exist: mount its disk. \
-         If the log was moved, remove that link and give the new directory with --wal-dir",
-        target.display(), link.display()
-    )]
-    MissingLogDir { link: PathBuf, target: PathBuf },
-    #[error("{} is a mount point and cannot be renamed: {}", from.display(), describe_mount(to))]
-    MountPoint { from: PathBuf, to: PathBuf },
-    #[error(
-        "the directory {} is not empty (it holds `{found}`): give a new or empty one with --data-dir; \
-         nothing was touched", path.display()
-    )]
-    NotEmpty { path: PathBuf, found: String },
-    #[error(
-        "the data directory {} belongs to member {:x} of cluster {:x}, but this process is member \
-         {:x} of cluster {:x}: check --data-dir, --name and the initial cluster settings",
-        path.display(), found.member_id, found.cluster_id, expected.member_id, expected.cluster_id
-    )]
-    OtherIdentity { path: PathBuf, found: Identity, expected: Identity },
-}
-
-impl DataDirError {
-    /// True if a retry fails in the same way until the directory, the options or the program are
-    /// changed. Locks of other processes and errors of the disk may be temporary.
-    pub fn is_permanent(&self) -> bool {
-        match self {
-            Self::NotADirectory(_)
-            | Self::NewerFormat { .. }
-            | Self::DamagedVersion { .. }
-            | Self::Etcd { .. }
-            | Self::MissingVersion { .. }
-            | Self::Unfinished { .. }
-            | Self::TwoVersions { .. }
-            | Self::MemberFolder { .. }
-            | Self::MountPoint { .. }
-            | Self::LogElsewhere { .. }
-            | Self::TwoLogs { .. }
-            | Self::ForeignLog { .. }
-            | Self::NotEmpty { .. }
-            | Self::OtherIdentity { .. } => true,
-            Self::NotAccessible { .. }
-            | Self::ReadOnly { .. }
-            | Self::Io { .. }
-            | Self::Locked { .. }
-            | Self::MissingLogDir { .. } => false,
-        }
-    }
-
-    /// Names the data directory instead of the folder in it that has `LOCK` and `VERSION`.
-    fn with_data_dir(self, path: &Path) -> Self {
-        let path = path.to_owned();
-        match self {
-            Self::Locked { pid, .. } => Self::Locked { path, pid },
-            Self::NewerFormat { found, .. } => Self::NewerFormat { path, found },
-            other => other,
-        }
-    }
-}
-
-fn describe_lock_owner(pid: Option<u32>) -> String {
-    pid.map_or_else(|| "another process".into(), |pid| format!("another process (pid {pid})"))
-}
-
-/// The engine cannot be on a mount point at all, because a rebuild renames its folder.
-fn describe_mount(to: &Path) -> String {
-    match to.ends_with("db") {
-        true => {
-            "unmount that disk; the next start rebuilds these files in the data directory".into()
-        }
-        false => format!("mount that disk at {}", to.display()),
-    }
-}
-
-fn describe_log_option(log: &Path, is_linked: bool) -> String {
-    match is_linked {
-        true => format!("give --wal-dir={}", text::shell_word(log)),
-        false => "omit --wal-dir".into(),
-    }
 }
 
 /// An open data directory. The lock is held until it is dropped.
@@ -489,16 +336,6 @@ fn write_version(dir: &Path, identity: Option<Identity>) -> Result<(), DataDirEr
         File::open(dir)?.sync_all()
     };
     write().map_err(|error| io_error("write", &path, error))
-}
-
-fn io_error(operation: &'static str, path: &Path, error: io::Error) -> DataDirError {
-    let path = path.to_owned();
-    match error.kind() {
-        io::ErrorKind::PermissionDenied => DataDirError::NotAccessible { operation, path, error },
-        io::ErrorKind::ReadOnlyFilesystem => DataDirError::ReadOnly { operation, path },
-        io::ErrorKind::NotADirectory => DataDirError::NotADirectory(path),
-        _ => DataDirError::Io { operation, path, error },
-    }
 }
 
 #[cfg(test)]
