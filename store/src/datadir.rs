@@ -24,16 +24,16 @@ use layout::{Layout, MEMBER};
 
 pub use builder::DataDirBuilder;
 pub use error::DataDirError;
-pub use exchange::exchange_member;
 pub use layout::{member_folder, unused_name, wal_folder};
-pub use replacement::Replacement;
+pub use owner::Owner;
+pub use replacement::{Reason, Replacement};
 
 mod builder;
 mod error;
-mod exchange;
 mod layout;
 mod log_dir;
 pub mod markers;
+mod owner;
 mod replacement;
 
 /// Format version that this code writes, and the newest that it can read.
@@ -73,13 +73,8 @@ impl DataDir {
     pub fn open_with_log(path: impl AsRef<Path>, log: Option<&Path>) -> Result<Self, DataDirError> {
         let path = path.as_ref().to_owned();
         make_dir(&path)?;
-        let lock = match layout::find(&path)? {
-            Layout::Member => layout::lock_member(&path)?,
-            Layout::Top if path.canonicalize().is_ok_and(|path| path.ends_with(MEMBER)) => {
-                return Err(DataDirError::MemberFolder { path });
-            }
-            Layout::Top => layout::move_to_member(&path)?,
-        };
+        Replacement::resume(&path)?;
+        let lock = layout::lock_to_write(&path)?;
         let layout = Layout::Member;
         let identity = match layout.read_version(&path)? {
             Some(identity) => identity,
@@ -96,6 +91,7 @@ impl DataDir {
         for sub in [dir.wal(), dir.snap(), dir.db()] {
             make_dir(&sub)?;
         }
+        replacement::discard_leftovers(&dir.path);
         Ok(dir)
     }
 
@@ -117,6 +113,12 @@ impl DataDir {
         };
         let identity = Mutex::new(layout.read_version(&path)?.flatten());
         Ok(Self { path, layout, _lock: lock, identity })
+    }
+
+    /// Locks an existing directory whose files are about to be [replaced](Replacement).
+    pub fn open_to_replace(path: &Path) -> Result<Self, DataDirError> {
+        let lock = layout::lock_to_write(path)?;
+        Ok(Self { _lock: Some(lock), ..Self::open_unlocked(path)? })
     }
 
     /// Opens an existing directory for reading, although a member may be using it. Files may then change
@@ -163,19 +165,15 @@ impl DataDir {
         self.layout.part(&self.path, "wal")
     }
 
-    /// Returns an unused folder on the disk of the log, if [`Self::wal`] is a link.
-    pub fn unused_log_folder(&self) -> Result<Option<PathBuf>, DataDirError> {
-        log_dir::unused_folder_of_link(&self.wal())
-    }
-
-    /// As [`Self::unused_log_folder`], directly in `--wal-dir` if that is known.
-    pub fn unused_log_folder_in(
+    /// Returns an unused folder on the disk of the log, if [`Self::wal`] is a link. `wal_dir` is the member's
+    /// `--wal-dir`, if that is known.
+    pub fn unused_log_folder(
         &self,
         wal_dir: Option<&Path>,
     ) -> Result<Option<PathBuf>, DataDirError> {
-        match wal_dir.and_then(|dir| dir.canonicalize().ok()).filter(|_| self.wal().is_symlink()) {
-            Some(dir) => log_dir::unused_folder(&dir).map(Some),
-            None => self.unused_log_folder(),
+        match self.wal().is_symlink() {
+            true => log_dir::folder_for_successor(&self.wal(), wal_dir),
+            false => Ok(None),
         }
     }
 
@@ -327,15 +325,18 @@ fn write_version(dir: &Path, identity: Option<Identity>) -> Result<(), DataDirEr
     }
     let (path, temporary) = (dir.join(VERSION), dir.join("VERSION.tmp"));
     let write = || {
-        let mut options = OpenOptions::new();
-        options.write(true).create(true).truncate(true).mode(0o600);
-        let mut file = options.open(&temporary)?;
-        file.write_all(text.as_bytes())?;
-        file.sync_all()?;
+        write_synced(&temporary, text.as_bytes())?;
         fs::rename(&temporary, &path)?;
         File::open(dir)?.sync_all()
     };
     write().map_err(|error| io_error("write", &path, error))
+}
+
+fn write_synced(path: &Path, content: &[u8]) -> io::Result<()> {
+    let mut file =
+        OpenOptions::new().write(true).create(true).truncate(true).mode(0o600).open(path)?;
+    file.write_all(content)?;
+    file.sync_all()
 }
 
 #[cfg(test)]

@@ -64,14 +64,6 @@ impl DataDirBuilder {
         log_dir::link(&self.wal(), log, false)
     }
 
-    /// As [`Self::place_log`], with an unused folder in `dir`, which may have an earlier log. Returns
-    /// that folder.
-    pub fn place_log_in_new_folder(&self, dir: &Path) -> Result<PathBuf, DataDirError> {
-        let folder = log_dir::unused_folder(dir)?;
-        self.place_log(&folder)?;
-        Ok(folder)
-    }
-
     /// Returns the directory for temporary files.
     pub fn scratch(&self) -> PathBuf {
         self.member().join(SCRATCH)
@@ -79,17 +71,26 @@ impl DataDirBuilder {
 
     /// Removes the temporary files and records the identity. Everything written to the directory
     /// must be durable. The directory stays marked until [`Self::finish`].
-    pub fn complete(&self, identity: Identity) -> Result<(), DataDirError> {
+    pub fn complete(&self, identity: Option<Identity>) -> Result<(), DataDirError> {
         remove(&self.scratch())?;
-        self.check_identity(identity.cluster_id, identity.member_id)
+        super::write_version(&self.member(), identity)
     }
 
     /// Removes the mark from a complete directory. This needs no disk space.
     pub fn finish(mut self) -> Result<(), DataDirError> {
-        remove(&UNFINISHED.path(self.path()))?;
-        self.sync()?;
-        self.is_finished = true;
+        self.unmark()?;
+        self.keep();
         Ok(())
+    }
+
+    pub(super) fn unmark(&self) -> Result<(), DataDirError> {
+        remove(&UNFINISHED.path(self.path()))?;
+        self.sync()
+    }
+
+    /// From here on, dropping the builder removes nothing.
+    pub(super) fn keep(&mut self) {
+        self.is_finished = true;
     }
 
     fn mark(&self) -> Result<(), DataDirError> {

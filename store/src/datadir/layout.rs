@@ -130,6 +130,17 @@ pub(super) fn check_unused(path: &Path) -> Result<(), DataDirError> {
     lock_without_pid(&path.join(MEMBER)).map(drop).map_err(|error| error.with_data_dir(path))
 }
 
+/// Locks the folder `member`, and moves the files of an earlier release there.
+pub(super) fn lock_to_write(path: &Path) -> Result<Lock, DataDirError> {
+    match find(path)? {
+        Layout::Member => lock_member(path),
+        Layout::Top if path.canonicalize().is_ok_and(|path| path.ends_with(MEMBER)) => {
+            Err(DataDirError::MemberFolder { path: path.to_owned() })
+        }
+        Layout::Top => move_to_member(path),
+    }
+}
+
 /// Creates and locks the folder `member`.
 pub(super) fn lock_member(path: &Path) -> Result<Lock, DataDirError> {
     let member = path.join(MEMBER);
@@ -143,7 +154,7 @@ pub(super) fn lock_member(path: &Path) -> Result<Lock, DataDirError> {
 }
 
 /// Moves the files of a directory with the layout [`Layout::Top`] to `member`, and locks that.
-pub(super) fn move_to_member(path: &Path) -> Result<Lock, DataDirError> {
+fn move_to_member(path: &Path) -> Result<Lock, DataDirError> {
     let top_lock = lock(path)?;
     let member = path.join(MEMBER);
     // Another process may have moved the files before this one had the lock.

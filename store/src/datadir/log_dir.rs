@@ -15,9 +15,37 @@ use super::{DataDirError, io_error, layout, make_dir};
 const EXTENSION: &str = "wal";
 const FOLDER_PREFIX: &str = "kvd-";
 
-/// Returns a new or empty folder in a directory that has an earlier log.
-pub(super) fn unused_folder(dir: &Path) -> Result<PathBuf, DataDirError> {
-    let mut number = 1;
+/// Returns the folder for the log that replaces `wal`: in `--wal-dir`, or else on the disk to which `wal`
+/// leads. `None` if the log belongs in the data directory.
+pub(super) fn folder_for_successor(
+    wal: &Path,
+    wal_dir: Option<&Path>,
+) -> Result<Option<PathBuf>, DataDirError> {
+    let absolute =
+        |path: &Path| std::path::absolute(path).map_err(|error| io_error("find", path, error));
+    let link = fs::read_link(wal).ok();
+
+    if let Some(dir) = wal_dir.map(absolute).transpose()? {
+        // Some settings spell out the default place, which moves with the old files.
+        let is_default = dir == absolute(wal)? || link.is_none() && is_same(&dir, wal);
+        if !is_default {
+            let first_number = match &link {
+                // If the missing disk is mounted here later, none of its folders may pass for the new log.
+                Some(missing) if !wal.exists() => number_of(missing).unwrap_or(0) + 1_000_000,
+                _ => 1,
+            };
+            return unused_folder(&dir, first_number).map(Some);
+        }
+    }
+
+    let (Some(_), Ok(target)) = (link, wal.canonicalize()) else { return Ok(None) };
+    // `--wal-dir` itself may have the name of such a folder. Its parent has no earlier log then.
+    let has_log = |dir: &&Path| files(dir).is_ok_and(|files| !files.is_empty());
+    unused_folder(directory_of(&target).filter(has_log).unwrap_or(&target), 1).map(Some)
+}
+
+/// Returns a new or empty folder in a directory that may have earlier logs.
+fn unused_folder(dir: &Path, mut number: u64) -> Result<PathBuf, DataDirError> {
     loop {
         let folder = dir.join(format!("{FOLDER_PREFIX}{number}"));
         if !folder.exists() || layout::names(&folder)?.is_empty() {
@@ -27,21 +55,13 @@ pub(super) fn unused_folder(dir: &Path) -> Result<PathBuf, DataDirError> {
     }
 }
 
-/// As [`unused_folder`], in the directory of `--wal-dir`. `None` if `wal` is no link.
-pub(super) fn unused_folder_of_link(wal: &Path) -> Result<Option<PathBuf>, DataDirError> {
-    if !wal.is_symlink() {
-        return Ok(None);
-    }
-    let target = wal.canonicalize().map_err(|error| io_error("find", wal, error))?;
-    // `--wal-dir` itself may have the name of such a folder. Its parent has no earlier log then.
-    let has_log = |dir: &&Path| files(dir).is_ok_and(|files| !files.is_empty());
-    unused_folder(directory_of(&target).filter(has_log).unwrap_or(&target)).map(Some)
+fn number_of(folder: &Path) -> Option<u64> {
+    folder.file_name()?.to_str()?.strip_prefix(FOLDER_PREFIX)?.parse().ok()
 }
 
 /// Returns the parent of a folder `kvd-<number>`.
 fn directory_of(folder: &Path) -> Option<&Path> {
-    let number = folder.file_name()?.to_str()?.strip_prefix(FOLDER_PREFIX)?;
-    number.parse::<u64>().ok().and(folder.parent())
+    number_of(folder).and(folder.parent())
 }
 
 fn is_folder_in(folder: &Path, dir: &Path) -> bool {

@@ -264,7 +264,7 @@ fn a_directory_under_construction_cannot_be_opened() {
     assert_eq!(names(&left), ["UNFINISHED", "member", "mine"]);
     assert_eq!(names(&left.join("member")), ["LOCK", "scratch", "snap", "wal"]);
     assert!(names(&unfinished.wal()).is_empty() && names(&unfinished.scratch()).is_empty());
-    unfinished.complete(Identity { cluster_id: 0xc1, member_id: 0x3e }).unwrap();
+    unfinished.complete(Some(Identity { cluster_id: 0xc1, member_id: 0x3e })).unwrap();
     unfinished.finish().unwrap();
     assert_eq!(names(&left), ["member", "mine"]);
     assert_eq!(names(&left.join("member")), ["LOCK", "VERSION", "snap", "wal"]);

@@ -80,7 +80,7 @@ impl DamagedLog {
             0 => report.id.unwrap_or(identity.member_id),
             recorded => recorded,
         };
-        let linked_folder = dir.unused_log_folder_in(wal_dir)?;
+        let linked_folder = dir.unused_log_folder(wal_dir)?;
         let new = RewrittenLog {
             old: dir.wal(),
             path: linked_folder.unwrap_or_else(|| dir.wal().with_extension("building")),

@@ -66,7 +66,7 @@ pub(crate) fn build(
             cluster_id: cluster.initial_members.cluster_id,
             member_id: member.member_id,
         };
-        dir.complete(identity).map_err(failed)?;
+        dir.complete(Some(identity)).map_err(failed)?;
     }
     // This comes last, because a finished directory is not removed after an error.
     dirs.0.drain(..).try_for_each(|dir| dir.finish().map_err(failed))?;

@@ -5,6 +5,7 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context, anyhow, bail};
 use base::text;
+use store::datadir::Reason;
 
 use super::arguments::Arguments;
 use super::machine::Machine;
@@ -48,9 +49,8 @@ pub(super) fn run(
         runtime.block_on(request_admission(arguments, machine, member, &token, &mut request))?;
     drop(runtime);
 
-    machine.stop_service()?;
-    old_member::set_data_aside(machine, request.data.is_none())?;
-    old_member::place_new_log(machine, &config)?;
+    let reason = request.data.map_or(Reason::Join, |old| Reason::Rejoin(old.member_id));
+    old_member::make_way(machine, &config, reason)?;
     old_member::keep_authority(machine, &admission.authority)?;
 
     admission.authority.write(&machine.pki_dir())?;

@@ -235,8 +235,15 @@ impl Machine {
         Ok(())
     }
 
-    pub(super) fn stop_service(&self) -> anyhow::Result<()> {
-        if self.is_service { systemctl(&["stop", "kvd"]).map(drop) } else { Ok(()) }
+    /// Stops the service, and locks the data directory if that has data.
+    pub(super) fn stop_member(&self) -> anyhow::Result<Option<DataDir>> {
+        if self.is_service {
+            systemctl(&["stop", "kvd"])?;
+        }
+        if self.identity.is_none() {
+            return Ok(None);
+        }
+        Ok(Some(DataDir::open_to_replace(&self.data_dir)?))
     }
 
     /// Starts the member and prints `report`: for a service once it serves clients.

@@ -1,14 +1,12 @@
 //! What `kvd join` does with the files of a member that this machine has had. Nothing is deleted or
-//! overwritten, and the old data is complete at every step: `member` moves in one rename, and a log in
-//! `--wal-dir` stays where the link in that folder points.
+//! overwritten.
 
-use std::fs::{self, DirBuilder, File};
-use std::os::unix::fs::DirBuilderExt as _;
+use std::fs;
 use std::path::{Path, PathBuf};
 
-use anyhow::{Context, bail, ensure};
+use anyhow::{bail, ensure};
 use base::text;
-use store::datadir::{DataDir, Identity, unused_name};
+use store::datadir::{Identity, Reason, Replacement, unused_name, wal_folder};
 
 use super::arguments::Arguments;
 use super::machine::Machine;
@@ -16,8 +14,7 @@ use super::{confirm, print_line, quoted, systemd};
 use crate::config::Config;
 use crate::net::tls::pki::Authority;
 
-/// A number follows each of these names in the data directory.
-const DATA_PREFIX: &str = "before-join-";
+/// A number follows this name in the data directory.
 const AUTHORITY_PREFIX: &str = "ca-before-join-";
 
 /// Refuses to create the old member's `--wal-dir` again: the new log would vanish when its disk is mounted.
@@ -51,7 +48,7 @@ pub(super) fn ask_to_set_aside(
         old.member_id,
         old.cluster_id,
         age.unwrap_or_default(),
-        quoted(&unused_name(&machine.data_dir, DATA_PREFIX))
+        quoted(&Reason::Join.old_folder(&machine.data_dir))
     ));
 
     if arguments.assumes_yes {
@@ -68,34 +65,35 @@ pub(super) fn ask_to_set_aside(
 }
 
 fn seconds_since_last_write(machine: &Machine) -> Option<u64> {
-    let segments = log_segments(&machine.data_dir.join("member/wal"));
+    let segments = log_segments(&wal_folder(&machine.data_dir));
     let newest = segments.iter().filter_map(|file| file.metadata().ok()?.modified().ok()).max()?;
     Some(newest.elapsed().ok()?.as_secs())
 }
 
-/// Moves the data of the stopped member out of the way. `is_foreign` is false for a member that the
-/// cluster being joined has removed or is replacing.
-pub(super) fn set_data_aside(machine: &Machine, is_foreign: bool) -> anyhow::Result<()> {
-    let Some(old) = machine.identity else { return Ok(()) };
-    let dir = &machine.data_dir;
-    let member = dir.join("member");
-    DataDir::check_unused(dir)?;
-    if !DataDir::version_file(dir).starts_with(&member) {
-        // Opening gathers the files of an early release in `member`.
-        drop(DataDir::open(dir)?);
+/// Stops the old member, and puts the files of one that has never run in its place.
+pub(super) fn make_way(machine: &Machine, config: &Config, reason: Reason) -> anyhow::Result<()> {
+    let _locked = machine.stop_member()?;
+    let wal_dir = log_dir(machine, config)?;
+    let wal = wal_folder(&machine.data_dir);
+    // The user may have moved `member` away, but not the log that it has linked to.
+    let has_stray_log =
+        !wal.is_symlink() && wal_dir.as_ref().is_some_and(|dir| !log_segments(dir).is_empty());
+    if machine.identity.is_none() && !has_stray_log {
+        return Ok(());
     }
 
-    let mut aside = dir.join(format!("removed-member-{:x}", old.member_id));
-    if is_foreign || aside.exists() {
-        aside = unused_name(dir, DATA_PREFIX);
+    let replacement = Replacement::begin(&machine.data_dir, wal_dir.as_deref(), reason)?;
+    if let Some(aside) = replacement.commit(None)? {
+        print_line(&format!(
+            "The old member's data is in {}. kvd does not use it.",
+            quoted(&aside)
+        ));
+        if let Ok(log) = aside.join("wal").read_link() {
+            print_line(&format!("The old member's WAL is in {}/*.wal.", quoted(&log)));
+        }
     }
-    // The move must be durable before the settings change, or the old member could start with them.
-    let moved = fs::rename(&member, &aside).and_then(|()| File::open(dir)?.sync_all());
-    moved.with_context(|| format!("cannot move {}", member.display()))?;
-
-    print_line(&format!("The old member's data is in {}. kvd does not use it.", quoted(&aside)));
-    if let Ok(log) = aside.join("wal").read_link() {
-        print_line(&format!("The old member's WAL is in {}/*.wal.", quoted(&log)));
+    if let Ok(log) = wal.read_link() {
+        print_line(&format!("The new member's WAL is in {}.", quoted(&log)));
     }
     Ok(())
 }
@@ -108,23 +106,6 @@ pub(super) fn keep_authority(machine: &Machine, new: &Authority) -> anyhow::Resu
     let aside = unused_name(&machine.data_dir, AUTHORITY_PREFIX);
     old.write(&aside)?;
     print_line(&format!("The cluster has another CA. The old one is in {}.", quoted(&aside)));
-    Ok(())
-}
-
-/// Gives the new member a folder of its own in a `--wal-dir` that already has a log. This needs nothing
-/// from the old `member`, which the user or an interrupted run may have moved.
-pub(super) fn place_new_log(machine: &Machine, config: &Config) -> anyhow::Result<()> {
-    let Some(dir) = log_dir(machine, config)? else { return Ok(()) };
-    let is_placed = machine.data_dir.join("member/wal").is_symlink();
-    if is_placed || log_segments(&dir).is_empty() {
-        return Ok(());
-    }
-
-    let folder = unused_name(&dir, "kvd-");
-    let created = DirBuilder::new().mode(0o700).create(&folder);
-    created.with_context(|| format!("cannot create {}", folder.display()))?;
-    drop(DataDir::open_with_log(&machine.data_dir, Some(&folder))?);
-    print_line(&format!("The new member's WAL is in {}.", quoted(&folder)));
     Ok(())
 }
 

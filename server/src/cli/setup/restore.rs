@@ -10,7 +10,7 @@ use std::path::Path;
 use anyhow::{Context, anyhow, bail, ensure};
 use base::text;
 use etcd_data::{Database, check_free_space, needed_bytes};
-use store::datadir::DataDir;
+use store::datadir::{DataDir, Reason};
 use store::snapshot::{Checksum, RESTORE_REVISION_BUMP, Snapshot, WithBumpedRevision};
 
 use super::arguments::Arguments;
@@ -58,7 +58,7 @@ pub(super) fn replace_data(
     let (_file, snapshot) = open_checked(arguments, installation, &source)?;
     let restored = Trace::of_snapshot(&snapshot, source.cluster_id())?;
 
-    let locked = installation.stop()?;
+    let locked = installation.machine.stop_member()?;
     let replaced = locked.as_ref().and_then(|dir| Trace::of_directory(dir.path()));
     installation.identify_member(replaced.as_ref())?;
 
@@ -78,7 +78,7 @@ pub(super) fn replace_data(
     let mut plan = Plan::new(arguments, installation, restored, replaced, &backups)?;
     plan.stay_above(source.highest_revision);
     plan.stay_above(running.map_or(0, |cluster| cluster.highest_revision()));
-    let keys = plan.carry_out(installation, &snapshot, locked.as_ref(), "before-restore-")?;
+    let keys = plan.carry_out(installation, &snapshot, Reason::Restore)?;
     plan.print_certificates();
     Ok(keys)
 }

@@ -2,7 +2,7 @@
 //! then exchanges its files for those of a new member without data.
 
 use std::collections::BTreeSet;
-use std::fs::{self, File};
+use std::fs::File;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -10,8 +10,8 @@ use anyhow::{Context as _, bail};
 use base::text;
 use client::health::TakeoverWait;
 use http::{Request, StatusCode, Uri};
-use store::datadir::{DataDirBuilder, Identity, exchange_member, markers};
-use store::disk::{RealDisk, remove_all};
+use store::datadir::{Identity, Reason, Replacement, markers};
+use store::disk::RealDisk;
 use store::offline::repair::DamagedLog;
 use store::offline::salvage;
 use store::wal::{Wal, WalOptions};
@@ -37,12 +37,6 @@ const RESPONSE_TIMEOUT: Duration = Duration::from_secs(15);
 const RETRY_PAUSE: Duration = Duration::from_secs(1);
 /// Interval at which the reason for the wait is logged again.
 const LOG_INTERVAL: Duration = Duration::from_secs(30);
-
-/// Folders in the data directory: for the new member until it is complete, and for the damaged one.
-const STAGING_DIR: &str = "repairing";
-const OLD_MEMBER_DIR: &str = "before-repair";
-/// Files in the folder `member` that describe the machine and not the member.
-const MACHINE_FILES: [&str; 3] = ["wear.json", "notifications.json", "addresses.json"];
 
 impl Patient<'_> {
     /// `later_peers` are peer URLs that only entries behind the damage name.
@@ -84,10 +78,10 @@ impl Patient<'_> {
              The old files are in {}",
             old.member_id,
             new.member_id,
-            text::shell_word(self.dir.path().join(OLD_MEMBER_DIR))
+            text::shell_word(Reason::Repair.old_folder(self.dir.path()))
         );
         self.repairs.record_attempt(&self.damage, &outcome);
-        self.exchange_files(new).context("cannot create the files of the new member")
+        self.replace_files(new).context("cannot create the files of the new member")
     }
 
     /// Returns every peer URL at which the files or the settings suggest another member.
@@ -174,38 +168,20 @@ impl Patient<'_> {
         }
     }
 
-    /// Puts an empty member in the place of the damaged one. Only the newest damaged one is kept.
-    fn exchange_files(&self, new: Identity) -> anyhow::Result<()> {
-        let staging_dir = self.dir.path().join(STAGING_DIR);
-        let old_member = self.dir.path().join(OLD_MEMBER_DIR);
-        for leftover in [staging_dir.join("member"), old_member.clone()] {
-            self.dir.remove_old_log(&leftover.join("wal"))?;
-            remove_all(&leftover)?;
-        }
-        remove_all(&staging_dir)?;
+    /// Puts an empty member in the place of the damaged one.
+    fn replace_files(&self, new: Identity) -> anyhow::Result<()> {
+        let wal_dir = self.config.wal_dir.as_deref();
+        let replacement = Replacement::begin(self.dir.path(), wal_dir, Reason::Repair)?;
+        let builder = replacement.builder();
 
-        let builder = DataDirBuilder::begin(&staging_dir)?;
-        if let Some(folder) = self.dir.unused_log_folder_in(self.config.wal_dir.as_deref())? {
-            builder.place_log(&folder)?;
-        }
         let segment_bytes = self.config.log_segment_bytes;
         let options = WalOptions { segment_bytes, ..WalOptions::new(|_| {}) };
         let (empty_log, _) = Wal::open(Arc::new(RealDisk), &builder.wal(), options)?;
         empty_log.close();
-        for name in MACHINE_FILES {
-            // The member can do without them.
-            if let Ok(content) = fs::read(self.dir.member().join(name)) {
-                let _ = fs::write(builder.member().join(name), content);
-            }
-        }
         File::create(markers::SUCCESSOR.path(builder.path()))?;
-        builder.complete(new)?;
-        let new_member = builder.member();
-        builder.finish()?;
 
-        exchange_member(&self.dir.member(), &new_member, &old_member)?;
-        File::open(self.dir.path())?.sync_all()?;
-        Ok(remove_all(&staging_dir)?)
+        replacement.commit(Some(new))?;
+        Ok(())
     }
 }
 

@@ -40,7 +40,7 @@ impl Patient<'_> {
         self.remove_old_logs()?;
         let wal_dir = self.config.wal_dir.as_deref();
         let link = |number| self.dir.member().join(format!("{OLD_LOG_PREFIX}{number}"));
-        if let Some(new_folder) = self.dir.unused_log_folder_in(wal_dir)? {
+        if let Some(new_folder) = self.dir.unused_log_folder(wal_dir)? {
             // Both logs are on a disk of their own. The next repair must find the old one, and also the
             // new one if this attempt fails.
             symlink(self.dir.wal().read_link()?, link(1))?;

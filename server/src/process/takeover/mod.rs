@@ -35,7 +35,7 @@ use base::text;
 use etcd_data::{Error, SourceData, check_free_space, needed_bytes};
 use store::Fatal;
 use store::boot::{self, InitProgress};
-use store::datadir::{DataDir, Identity, Replacement, markers, member_folder, unused_name};
+use store::datadir::{DataDir, Identity, Reason, Replacement, markers, member_folder, unused_name};
 
 pub use self::etcd_member::EtcdMember;
 use self::meeting::Meeting;
@@ -73,7 +73,7 @@ pub fn take_over(
 
         let EtcdMember { data, offer, .. } = member;
         let identity = Identity { cluster_id: offer.cluster, member_id: offer.member };
-        let replacement = Replacement::begin(path, config.wal_dir.as_deref())?;
+        let replacement = Replacement::begin(path, config.wal_dir.as_deref(), Reason::Takeover)?;
         // The lock keeps etcd from starting.
         let (winner, _lock): (Offer, Box<dyn Any>) = match decision {
             Decision::Follow(winner) => {
@@ -114,7 +114,9 @@ pub fn take_over(
             let record = markers::TAKEOVER.path(replacement.builder().path());
             replace_file(&record, &serde_json::to_string(&winner)?, 0o600)?;
         }
-        log_rollback_command(path, &replacement.finish(identity)?);
+        if let Some(etcd_files) = replacement.commit(Some(identity))? {
+            log_rollback_command(path, &etcd_files);
+        }
     }
     Ok(())
 }

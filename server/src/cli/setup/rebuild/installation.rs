@@ -162,21 +162,6 @@ impl Installation {
         }
     }
 
-    /// Stops the member, and locks its data directory if that has data.
-    pub(in crate::cli::setup) fn stop(&self) -> anyhow::Result<Option<DataDir>> {
-        self.machine.stop_service()?;
-        if self.machine.identity.is_none() {
-            return Ok(None);
-        }
-        let dir = DataDir::open_existing(self.data_dir())?;
-        if dir.member() != dir.path() {
-            return Ok(Some(dir));
-        }
-        // This moves the files of an early release into the folder `member`.
-        drop(dir);
-        Ok(Some(DataDir::open(self.data_dir())?))
-    }
-
     pub(super) fn write_settings(&self) -> anyhow::Result<()> {
         match self.kind {
             Kind::Managed => self.machine.write_settings(&self.settings),

@@ -9,7 +9,6 @@
 
 mod backups;
 mod certificates;
-mod files;
 mod installation;
 mod old_cluster;
 mod trace;
@@ -20,7 +19,7 @@ use anyhow::anyhow;
 use prost::Message as _;
 use proto::KeyValue;
 use store::cluster::InitialMembers;
-use store::datadir::DataDir;
+use store::datadir::{Identity, Reason, Replacement};
 use store::snapshot::{RESTORE_REVISION_BUMP, Source, WithBumpedRevision, WithNewMembership};
 
 pub(super) use self::backups::{Backups, backup_places};
@@ -89,14 +88,12 @@ impl Plan {
         self.certificates.describe().iter().for_each(|paragraph| print_line(paragraph));
     }
 
-    /// Replaces the data of the stopped member, whose locked directory is `old`. The name under which the old
-    /// data is kept begins with `aside_prefix`. Returns the number of keys.
+    /// Replaces the data of the stopped member, whose directory the caller has locked. Returns the number of keys.
     pub(super) fn carry_out(
         &self,
         installation: &Installation,
         data: &dyn Source,
-        old: Option<&DataDir>,
-        aside_prefix: &str,
+        reason: Reason,
     ) -> anyhow::Result<u64> {
         let member = installation.member.clone();
         let cluster = InitialMembers::new(&[member], &init::new_cluster_token());
@@ -106,21 +103,36 @@ impl Plan {
         let new = WithNewMembership::new(&bumped, &cluster).with_records(records);
 
         print_line("Writing the new cluster's data.");
-        let keys = files::build(installation, &new, &cluster, old).map_err(|error| {
+        let (replacement, keys) = build_files(installation, &new, reason).map_err(|error| {
             anyhow!("{error:#}. The member is stopped, and its data is unchanged")
         })?;
 
         // Data without settings would look like a member that was set up by hand.
-        if old.is_none() {
+        if installation.machine.identity.is_none() {
             installation.write_settings()?;
         }
-        if let Some(aside) = files::swap(installation.data_dir(), aside_prefix)? {
+        let member_id = *cluster.members.keys().next().expect("the cluster has this member");
+        let identity = Identity { cluster_id: cluster.cluster_id, member_id };
+        if let Some(aside) = replacement.commit(Some(identity))? {
             let aside = quoted(&aside);
             print_line(&format!("The old member's data is in {aside}. kvd does not use it."));
         }
         installation.write_settings()?;
         Ok(keys)
     }
+}
+
+/// Builds the new files beside the old ones. Also returns the number of keys.
+fn build_files(
+    installation: &Installation,
+    data: &WithNewMembership<'_>,
+    reason: Reason,
+) -> anyhow::Result<(Replacement, u64)> {
+    let replacement = Replacement::begin(installation.data_dir(), installation.wal_dir(), reason)?;
+    let store =
+        etcd_data::fill_from(replacement.builder(), data, &mut |_| ControlFlow::Continue(()))?;
+    let keys = store.expect("the progress does not end the work").sizes().keys;
+    Ok((replacement, keys))
 }
 
 /// Returns the lineage of a cluster that takes the place of these.

@@ -5,7 +5,7 @@ mod report;
 
 use anyhow::{Context as _, bail, ensure};
 use etcd_data::{check_free_space, needed_bytes};
-use store::datadir::DataDir;
+use store::datadir::{DataDir, Reason};
 use store::mvcc::Member;
 use store::offline::NewestState;
 
@@ -67,7 +67,7 @@ pub(super) fn run(arguments: &Arguments, machine: &Machine) -> anyhow::Result<()
 
     let previewed_entry = preview.store.applied();
     drop(preview);
-    let locked = installation.stop()?.context("the data has disappeared")?;
+    let locked = installation.machine.stop_member()?.context("the data has disappeared")?;
     let state = read_state(&locked)?;
     ensure!(
         locked.identity() == Some(identity) && state.store.applied() == previewed_entry,
@@ -76,7 +76,7 @@ pub(super) fn run(arguments: &Arguments, machine: &Machine) -> anyhow::Result<()
     );
     let data = state.store.snapshot_source();
     rebuild::mention_server_token(&data)?;
-    let keys = plan.carry_out(&installation, &data, Some(&locked), "before-recover-")?;
+    let keys = plan.carry_out(&installation, &data, Reason::Recover)?;
     drop((data, state, locked));
 
     print_line(&format!(
