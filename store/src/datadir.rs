@@ -7,10 +7,17 @@
 //! <data-dir>/member/wal/      the log           <data-dir>/member/snap/   snapshot files
 //! <data-dir>/member/db/       the engine, a cache of the two
 //! ```
-//! The first start moves the files of earlier releases to this place ([`layout`]). Other files in
-//! the data directory are left alone. Apart from `LOCK`, nothing is written to an existing
-//! directory before all checks have passed. A directory that is built from other data, such as a
-//! snapshot, is marked as unfinished until it is complete ([`DataDirBuilder`]).
+//! This module owns the directory's life cycle:
+//!
+//! | | |
+//! |---|---|
+//! | [`Contents`] | says what a directory holds |
+//! | [`DataDir`] | opens and locks it, and moves the files of earlier releases to `member` ([`layout`]) |
+//! | [`DataDirBuilder`] | fills a new one from other data, such as a snapshot |
+//! | [`Replacement`] | replaces a member's files, and keeps the old ones |
+//! | [`markers`] | lists the small files, and which of them survive that |
+//!
+//! Other files in the data directory are left alone.
 
 use std::fmt::Write as _;
 use std::fs::{self, DirBuilder, File, OpenOptions, TryLockError};
@@ -23,12 +30,14 @@ use error::io_error;
 use layout::{Layout, MEMBER};
 
 pub use builder::DataDirBuilder;
+pub use contents::Contents;
 pub use error::DataDirError;
 pub use layout::{member_folder, unused_name, wal_folder};
 pub use owner::Owner;
 pub use replacement::{Reason, Replacement};
 
 mod builder;
+mod contents;
 mod error;
 mod layout;
 mod log_dir;
@@ -74,6 +83,7 @@ impl DataDir {
         let path = path.as_ref().to_owned();
         make_dir(&path)?;
         Replacement::resume(&path)?;
+        Contents::of(&path)?.into_identity()?;
         let lock = layout::lock_to_write(&path)?;
         let layout = Layout::Member;
         let identity = match layout.read_version(&path)? {
@@ -102,7 +112,7 @@ impl DataDir {
         let layout = layout::find(&path)?;
         let folder = layout.folder(&path);
         // Read first: if `VERSION` is another program's, so is `LOCK`.
-        layout.read_version(&path)?;
+        Contents::of(&path)?.into_identity()?;
         let lock = match lock(&folder) {
             Err(
                 DataDirError::NotAccessible { .. }
@@ -122,23 +132,15 @@ impl DataDir {
     }
 
     /// Opens an existing directory for reading, although a member may be using it. Files may then change
-    /// during a read, so the result is only good for a preview.
+    /// during a read, so the result is only good for a preview. A damaged directory has no identity.
     pub fn open_unlocked(path: impl AsRef<Path>) -> Result<Self, DataDirError> {
         let path = path.as_ref().to_owned();
         let layout = layout::find(&path)?;
-        let identity = Mutex::new(layout.read_version(&path)?.flatten());
-        Ok(Self { path, layout, _lock: None, identity })
-    }
-
-    /// Reads the identity without writing anything. `None` if no member has used the directory yet.
-    pub fn read_identity(path: &Path) -> Result<Option<Identity>, DataDirError> {
-        if !path.exists() {
-            return Ok(None);
-        }
-        if !path.is_dir() {
-            return Err(DataDirError::NotADirectory(path.to_owned()));
-        }
-        Ok(layout::find(path)?.read_version(path)?.flatten())
+        let identity = match Contents::of(&path)? {
+            Contents::Damaged(_) => None,
+            other => other.into_identity()?,
+        };
+        Ok(Self { path, layout, _lock: None, identity: Mutex::new(identity) })
     }
 
     /// Returns the path of the file that each data directory of kvd has.

@@ -8,7 +8,7 @@ use anyhow::{Context, anyhow};
 use base::text;
 use store::Fatal;
 use store::boot::{self, StatePaths};
-use store::datadir::{DataDir, DataDirError, markers, wal_folder};
+use store::datadir::{Contents, DataDir, markers, wal_folder};
 use store::memberships::Memberships;
 use store::mvcc::{Store, StoreOptions};
 use store::wal::{Recovered, Wal, WalOptions};
@@ -76,7 +76,7 @@ pub fn unused_data(config: &Config) -> Option<String> {
 fn unused_default_dir(config: &Config) -> Option<String> {
     let has_data = |path: &PathBuf| {
         path.extension().is_some_and(|extension| extension == "kvd")
-            && matches!(DataDir::read_identity(path), Ok(Some(_)))
+            && matches!(Contents::of(path), Ok(Contents::Member(_)))
     };
     let mut paths = std::fs::read_dir(&config.data_dir).ok()?.flatten().map(|entry| entry.path());
     let found = paths.find(has_data)?;
@@ -92,7 +92,7 @@ fn unused_default_dir(config: &Config) -> Option<String> {
 fn unused_etcd_data(config: &Config) -> Option<String> {
     let (etcd, own) = (format!("{}.etcd", config.name), format!("{}.kvd", config.name));
     let is_there = config.data_dir == Path::new(&own)
-        && matches!(DataDir::read_identity(Path::new(&etcd)), Err(DataDirError::Etcd { .. }));
+        && matches!(Contents::of(Path::new(&etcd)), Ok(Contents::Etcd(_)));
     is_there.then(|| {
         let etcd = text::shell_word(etcd);
         format!(
@@ -135,9 +135,6 @@ impl Member {
     /// # Errors
     /// Each error names what failed and what to do. Existing data is not changed then.
     pub fn open(config: &Config, transport: PeerTransport<'_>) -> anyhow::Result<Self> {
-        if DataDir::read_identity(&config.data_dir)?.is_none() {
-            bootstrap::check_list(config)?;
-        }
         let data_dir = DataDir::open_with_log(&config.data_dir, config.wal_dir.as_deref())?;
         let stored_identity = data_dir.identity();
         if let (None, Some(what)) = (stored_identity, unused_data(config)) {

@@ -3,6 +3,7 @@
 //! | file | |
 //! |---|---|
 //! | `server.rs` | starts and stops all parts of a member |
+//! | `start.rs` | decides by the data directory how the member starts, or that it must not |
 //! | `member.rs` | opens the data directory, or creates it |
 //! | `takeover` | converts the data of etcd in the data directory, together with the other members |
 //! | `bootstrap.rs` | finds out whether the member creates a cluster or joins one |
@@ -20,12 +21,13 @@ mod discovery;
 mod lobby;
 pub mod member;
 pub mod new_cluster;
-pub mod own_directory;
+mod own_directory;
 pub mod ownership;
 pub mod peer_search;
 mod rejoin;
 mod repair;
 pub mod server;
+pub mod start;
 pub mod systemd;
 pub mod takeover;
 mod upkeep;

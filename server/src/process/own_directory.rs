@@ -9,29 +9,11 @@ use std::io;
 use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 
-use anyhow::ensure;
-use store::datadir::{DataDir, member_folder};
+use store::datadir::{Contents, member_folder};
 
 use crate::config::Config;
 use crate::stop;
 use crate::storage::mounts;
-
-/// Fails if the member's disk is missing. This comes before all else, because other steps would blame a
-/// missing file.
-pub fn check_present(config: &Config) -> anyhow::Result<()> {
-    mounts::check(&config.data_dir, config.wal_dir.as_deref())?;
-
-    // Not every disk is in /etc/fstab. The setup commands create the certificates before the first start.
-    let Some(pki_dir) = &config.join.pki_dir else { return Ok(()) };
-    let is_gone = |dir: &Path| matches!(dir.try_exists(), Ok(false));
-    ensure!(
-        !is_gone(pki_dir) || !is_gone(&DataDir::version_file(&config.data_dir)),
-        "the data and the certificates of this member are missing from {}; mount its disk. If the disk \
-         is lost, replace the member (docs/operate/machines.md)",
-        config.data_dir.display()
-    );
-    Ok(())
-}
 
 pub struct OwnDirectory {
     data_dir: PathBuf,
@@ -76,8 +58,7 @@ impl OwnDirectory {
              was mounted or unmounted there; the newest writes are in the old directory",
             path.display()
         );
-        let has_data = !matches!(DataDir::read_identity(&self.data_dir), Ok(None));
-        if has_data || self.refuses_empty_start {
+        if Contents::is_occupied(&self.data_dir) || self.refuses_empty_start {
             stop::abort_process(&why);
         }
         stop::exit_permanently(&format!("{why}, so put that back before you start the member"));

@@ -12,6 +12,16 @@ use store::datadir::{DataDirError, member_folder};
 
 use crate::config::Config;
 
+/// Replaces an error about a missing permission with its cause, if that is such a file.
+pub fn explain(config: &Config, error: anyhow::Error) -> anyhow::Error {
+    if is_permission_denied(&error)
+        && let Some((problem, remedy)) = foreign_file(config)
+    {
+        return anyhow::anyhow!("{problem}; {remedy}");
+    }
+    error
+}
+
 /// Returns the problem and its remedy if this process may not use a file of the member that another user owns.
 pub fn foreign_file(config: &Config) -> Option<(String, String)> {
     let dir = &config.data_dir;
@@ -37,7 +47,7 @@ pub fn foreign_file(config: &Config) -> Option<(String, String)> {
 }
 
 /// The errors of the storage crates do not expose their I/O errors as sources, so each type is unwrapped.
-pub fn is_permission_denied(error: &anyhow::Error) -> bool {
+fn is_permission_denied(error: &anyhow::Error) -> bool {
     let is_denied = |error: &io::Error| error.kind() == io::ErrorKind::PermissionDenied;
     error.chain().any(|cause| {
         matches!(cause.downcast_ref(), Some(Fatal::Io { source, .. }) if is_denied(source))

@@ -1,8 +1,6 @@
 //! The start of a member that has run before and has lost its data. With `--auto-replace` it asks the
 //! others to replace it. Otherwise it does not start.
 
-use store::datadir::DataDir;
-
 use crate::config::{ClusterState, Config, InitialMember};
 use crate::http::client_runtime::runtime;
 use crate::net::tls::pki::Authority;
@@ -13,13 +11,10 @@ use crate::ops::join::token::Token;
 use crate::ops::join::{self, check_never_started};
 use crate::stop::PermanentFailure;
 
-/// Returns the settings with which the member starts: those of a new learner if it was replaced.
+/// Returns the settings with which a member without data starts: those of a new learner if it was replaced.
 pub fn replace_if_data_is_lost(mut config: Config) -> anyhow::Result<Config> {
     let Some(dir) = config.join.pki_dir.clone() else { return Ok(config) };
-    let is_empty = matches!(DataDir::read_identity(&config.data_dir), Ok(None));
-    let Some(refusal) = check_never_started(&dir, &config.name).err().filter(|_| is_empty) else {
-        return Ok(config);
-    };
+    let Err(refusal) = check_never_started(&dir, &config.name) else { return Ok(config) };
     let others: Vec<Address> = join::addresses(&dir).iter().map(Address::of).collect();
     if config.join.auto_replace.is_none() || others.is_empty() {
         return Err(refusal.into());

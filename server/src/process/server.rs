@@ -6,6 +6,7 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context, anyhow};
 use rustix::mm::{MlockAllFlags, mlockall};
+use store::datadir::Replacement;
 use tokio::runtime::Handle;
 use tokio::sync::{Semaphore, mpsc, oneshot, watch};
 
@@ -26,9 +27,10 @@ use crate::process::bootstrap;
 use crate::process::member::Member;
 use crate::process::peer_search::PeerSearch;
 use crate::process::rejoin::replace_if_data_is_lost;
+use crate::process::start::Start;
 use crate::process::systemd::ServiceManager;
 use crate::process::upkeep::Upkeep;
-use crate::process::{repair, takeover};
+use crate::process::{ownership, repair, takeover};
 use crate::raft::peer::pages::{PeerPages, Process, ReplacementCall, ReportSource};
 use crate::raft::peer::pool::{PEER_PING_INTERVAL, PEER_PING_TIMEOUT};
 use crate::raft::proposals::admission::{AdmissionControl, RECENT_PERCENT_MAX};
@@ -68,22 +70,37 @@ pub fn run(config: Config) -> anyhow::Result<()> {
         lock_memory()?;
     }
     let _spans = config.tracing.as_ref().map(Exporter::start).transpose()?;
-    super::own_directory::check_present(&config)?;
+    let start = prepare_directory(&config).map_err(|error| ownership::explain(&config, error))?;
     crate::net::resolver::load(&config.data_dir);
     // Before the ports are bound: the others replace only a member that does not respond.
-    let config = replace_if_data_is_lost(config)?;
-    // Sockets first, so that the data directory is not touched if a port is in use.
+    let config = if start == Start::First { replace_if_data_is_lost(config)? } else { config };
+    // Sockets first, so that the data is not touched if a port is in use.
     let listeners = BoundListeners::bind(&config)?;
     let tls = tls::TlsContexts::open(&config)?;
     let repairs = Arc::new(Repairs::load(&config.data_dir));
-    let open = |()| repair::open_member(&config, &listeners, &tls, &repairs);
-    let taken_over = takeover::take_over(&config, &listeners, &tls);
-    let member = taken_over.and_then(open).map_err(|error| {
-        let is_denied = super::ownership::is_permission_denied(&error);
-        let foreign = super::ownership::foreign_file(&config).filter(|_| is_denied);
-        foreign.map_or(error, |(problem, remedy)| anyhow::anyhow!("{problem}; {remedy}"))
-    })?;
+
+    let prepared = match start {
+        Start::First => bootstrap::check_list(&config),
+        Start::Takeover => takeover::take_over(&config, &listeners, &tls),
+        Start::Restart | Start::Resume => Ok(()),
+    };
+    let member = prepared
+        .and_then(|()| repair::open_member(&config, &listeners, &tls, &repairs))
+        .map_err(|error| ownership::explain(&config, error))?;
     member.serve(&config, listeners, tls, repairs, started)
+}
+
+/// Finishes an interrupted replacement, and decides how the member starts.
+fn prepare_directory(config: &Config) -> anyhow::Result<Start> {
+    let start = Start::decide(config)?;
+    if start != Start::Resume {
+        return Ok(start);
+    }
+    tracing::warn!("finishing an interrupted replacement of this member's files");
+    if let Some(etcd_files) = Replacement::resume(&config.data_dir)? {
+        takeover::log_rollback_command(&config.data_dir, &etcd_files);
+    }
+    Start::decide(config)
 }
 
 /// Locks the memory of the process. Pages are locked when they are first used, not when they are reserved.

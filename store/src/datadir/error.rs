@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 
 use base::text;
 
-use super::{FORMAT, Identity};
+use super::{FORMAT, Identity, MEMBER};
 
 #[derive(Debug, thiserror::Error)]
 pub enum DataDirError {
@@ -34,8 +34,9 @@ pub enum DataDirError {
     )]
     NewerFormat { path: PathBuf, found: u32 },
     #[error(
-        "{} is damaged ({what}): restore the file, or move the data directory away and restore \
-         the member from a snapshot or add it again", path.display()
+        "{} is damaged ({what}), so the member's IDs are lost. If the rest of its cluster is running, \
+         replace this member; otherwise keep its data with `kvd recover --data-dir {}`, or restore a backup",
+        path.display(), text::shell_word(data_dir_of(path))
     )]
     DamagedVersion { path: PathBuf, what: String },
     #[error(
@@ -45,10 +46,20 @@ pub enum DataDirError {
     )]
     Etcd { path: PathBuf },
     #[error(
-        "{} has no file VERSION, but contains `{found}`, a name that kvd uses: give another \
-         directory, or restore VERSION from a backup", path.display()
+        "{} is not a data directory of kvd, but contains `{found}`, a name that kvd uses: give another \
+         directory", path.display()
     )]
-    MissingVersion { path: PathBuf, found: String },
+    ForeignFile { path: PathBuf, found: &'static str },
+    #[error(
+        "the files in {} were being replaced when that was interrupted: start the member, which \
+         finishes the replacement", path.display()
+    )]
+    Interrupted { path: PathBuf },
+    #[error(
+        "`kvd restore` or `kvd join` was stopped before it had written this member's data: run that \
+         again, or remove {} to start without data", staging.display()
+    )]
+    UnfinishedCommand { staging: PathBuf },
     #[error(
         "the data directory {} is unfinished: `kvutl snapshot restore` or `kvutl migrate` was stopped \
          before its end; run that again", path.display()
@@ -111,7 +122,8 @@ impl DataDirError {
             | Self::NewerFormat { .. }
             | Self::DamagedVersion { .. }
             | Self::Etcd { .. }
-            | Self::MissingVersion { .. }
+            | Self::ForeignFile { .. }
+            | Self::UnfinishedCommand { .. }
             | Self::Unfinished { .. }
             | Self::TwoVersions { .. }
             | Self::MemberFolder { .. }
@@ -125,6 +137,7 @@ impl DataDirError {
             | Self::ReadOnly { .. }
             | Self::Io { .. }
             | Self::Locked { .. }
+            | Self::Interrupted { .. }
             | Self::MissingLogDir { .. } => false,
         }
     }
@@ -138,6 +151,15 @@ impl DataDirError {
             other => other,
         }
     }
+}
+
+fn data_dir_of(version_file: &Path) -> PathBuf {
+    let mut path = std::path::absolute(version_file).unwrap_or_else(|_| version_file.to_owned());
+    path.pop();
+    if path.ends_with(MEMBER) {
+        path.pop();
+    }
+    path
 }
 
 fn describe_lock_owner(pid: Option<u32>) -> String {

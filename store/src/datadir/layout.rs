@@ -14,7 +14,6 @@ use std::io::ErrorKind;
 use std::os::unix::fs::symlink;
 use std::path::{Path, PathBuf};
 
-use super::markers::UNFINISHED;
 use super::{
     DataDirError, Identity, LOCK, Lock, VERSION, io_error, lock, lock_without_pid, make_dir,
     read_version,
@@ -76,46 +75,14 @@ pub fn wal_folder(data_dir: &Path) -> PathBuf {
     member_folder(data_dir).join("wal")
 }
 
-/// Determines the layout.
-///
-/// # Errors
-/// If the directory is unfinished, was written by another program, or has lost its `VERSION`.
+/// Determines the layout, also of a directory that has lost its `VERSION`.
 pub(super) fn find(path: &Path) -> Result<Layout, DataDirError> {
-    if UNFINISHED.exists(path) {
-        // The process that builds the directory may still be running.
-        return match check_unused(path) {
-            Err(locked @ DataDirError::Locked { .. }) => Err(locked),
-            _ => Err(DataDirError::Unfinished { path: path.to_owned() }),
-        };
-    }
-    let member = path.join(MEMBER);
-    match (path.join(VERSION).exists(), member.join(VERSION).exists()) {
+    let has = |name: &str| path.join(name).exists();
+    match (has(VERSION), member_folder(path).join(VERSION).exists()) {
         (true, true) => Err(DataDirError::TwoVersions { path: path.to_owned() }),
         (true, false) => Ok(Layout::Top),
-        (false, true) => Ok(Layout::Member),
-        (false, false) => check_unversioned(path, &member).map(|()| Layout::Member),
-    }
-}
-
-/// Refuses a directory without `VERSION` that has data. It belongs to etcd, or `VERSION` was lost.
-fn check_unversioned(path: &Path, member: &Path) -> Result<(), DataDirError> {
-    let is_part = |name: &String| PARTS.contains(&name.as_str());
-    let own = names(path)?;
-    if own.iter().any(|name| name == MEMBER) {
-        let names = names(member)?;
-        if let Some(found) = names.iter().find(|name| is_part(name)) {
-            let is_created_by_etcd = !is_created_by_kvd(member) || member.join("snap/db").is_file();
-            return Err(match is_created_by_etcd {
-                true => DataDirError::Etcd { path: path.to_owned() },
-                false => {
-                    DataDirError::MissingVersion { path: member.to_owned(), found: found.clone() }
-                }
-            });
-        }
-    }
-    match own.into_iter().find(is_part) {
-        Some(found) => Err(DataDirError::MissingVersion { path: path.to_owned(), found }),
-        None => Ok(()),
+        (false, false) if !has(MEMBER) && has("snap") && has("db") => Ok(Layout::Top),
+        (false, _) => Ok(Layout::Member),
     }
 }
 
@@ -158,7 +125,12 @@ fn move_to_member(path: &Path) -> Result<Lock, DataDirError> {
     let top_lock = lock(path)?;
     let member = path.join(MEMBER);
     // Another process may have moved the files before this one had the lock.
-    if read_version(path)?.is_some() {
+    if find(path)? == Layout::Top {
+        // A lost `VERSION` needs a stand-in, by which an interrupted move is recognized.
+        let version = path.join(VERSION);
+        if !version.exists() {
+            File::create(&version).map_err(|error| io_error("create", &version, error))?;
+        }
         if member.exists() && !is_created_by_kvd(&member) && !names(&member)?.is_empty() {
             let aside = unused_name(path, ETCD_PREFIX);
             rename(&member, &aside)?;
@@ -178,7 +150,7 @@ fn move_to_member(path: &Path) -> Result<Lock, DataDirError> {
             }
             sync_both(path)?;
         }
-        rename(&path.join(VERSION), &member.join(VERSION))?;
+        rename(&version, &member.join(VERSION))?;
         sync_both(path)?;
         remove_top_lock(path, top_lock);
         tracing::info!(to = %member.display(), "moved the files of an earlier release");

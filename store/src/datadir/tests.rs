@@ -178,8 +178,8 @@ fn data_of_other_programs_is_refused() {
 
     let parent = tempfile::tempdir().unwrap();
     fs::create_dir(parent.path().join("db")).unwrap();
-    let error = refused(parent.path(), &["`db`", "no file VERSION"]);
-    assert!(matches!(error, DataDirError::MissingVersion { .. }));
+    let error = refused(parent.path(), &["`db`", "not a data directory of kvd"]);
+    assert!(matches!(error, DataDirError::ForeignFile { .. }));
 
     let parent = tempfile::tempdir().unwrap();
     drop(DataDir::open(parent.path()).unwrap());
@@ -189,8 +189,8 @@ fn data_of_other_programs_is_refused() {
     assert!(matches!(error, DataDirError::TwoVersions { .. }));
     fs::remove_file(parent.path().join("VERSION")).unwrap();
     fs::remove_file(version).unwrap();
-    let error = refused(parent.path(), &["/member has no file VERSION"]);
-    assert!(matches!(error, DataDirError::MissingVersion { .. }));
+    let error = refused(parent.path(), &["/member/VERSION is damaged (it is missing)"]);
+    assert!(matches!(error, DataDirError::DamagedVersion { .. }));
 }
 
 #[test]

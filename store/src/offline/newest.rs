@@ -30,6 +30,19 @@ impl NewestState {
         }
     }
 
+    /// Returns the ID of the member in `dir`. Without `VERSION`, the member table tells whose log this is.
+    pub fn member_id(&self, dir: &DataDir) -> Option<u64> {
+        if let Some(identity) = dir.identity() {
+            return Some(identity.member_id);
+        }
+        let members = self.store.members();
+        if let [only] = &members[..] {
+            return Some(only.id);
+        }
+        let log_id = salvage::read_log(dir, self.store.applied(), &mut |_| {}).ok()?.id?;
+        members.iter().map(|member| member.id).find(|id| self.store.log_id_of(*id) == log_id)
+    }
+
     fn read_intact(dir: &DataDir) -> Result<Option<Self>, Fatal> {
         let Some(log) = Log::open(dir)? else { return Ok(None) };
         let store = log::state(dir, &log)?;

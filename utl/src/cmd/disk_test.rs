@@ -14,7 +14,7 @@ use bytes::Bytes;
 use clap::{Args, ValueHint};
 use serde::Serialize;
 use store::LogId;
-use store::datadir::DataDir;
+use store::datadir::{Contents, DataDir};
 use store::disk::RealDisk;
 use store::wal::{Wal, WalOptions};
 
@@ -58,7 +58,7 @@ fn seconds(given: &str) -> Result<u64, String> {
 impl DiskTest {
     pub(super) fn run(self, write_out: &str) -> Result<(), Failure> {
         let format = Format::parse(write_out)?.require_one_of(&[Format::Simple, Format::Json])?;
-        if DataDir::read_identity(&self.dir).is_ok_and(|identity| identity.is_some()) {
+        if matches!(Contents::of(&self.dir), Ok(Contents::Member(_))) {
             DataDir::check_unused(&self.dir).map_err(|error| Failure::of_dir(&error))?;
         }
         let stop = StopSignal::register_handlers()?;

@@ -8,7 +8,7 @@ use std::path::{Path, PathBuf};
 
 use base::text;
 use clap::Args;
-use store::datadir::DataDir;
+use store::datadir::Contents;
 use store::snapshot::RESTORE_REVISION_BUMP;
 
 use crate::create::cluster::ClusterArgs;
@@ -156,24 +156,27 @@ fn to_version(version: &str, data_dir: Option<&Path>) -> Result<(), Failure> {
             .with_etcdutl_message("required flag(s) \"data-dir\" not set"));
     };
     let shown = dir.display();
-    if dir.join("member").is_dir() && !DataDir::version_file(dir).exists() {
-        let message = format!(
-            "{shown} is a data directory of etcd; change its format with etcdutl, or convert it \
-             for kvd with 'kvutl migrate --from {} --data-dir <new directory>'",
-            text::shell_word(dir)
-        );
-        return Err(Failure::new(Exit::Error, message));
-    }
-    match DataDir::read_identity(dir) {
-        Err(error) => Err(Failure::new(Exit::Error, error.to_string())),
-        Ok(None) => {
+    match Contents::of(dir).map_err(|error| Failure::of_dir(&error))? {
+        Contents::Etcd(_) => {
+            let message = format!(
+                "{shown} is a data directory of etcd; change its format with etcdutl, or convert it \
+                 for kvd with 'kvutl migrate --from {} --data-dir <new directory>'",
+                text::shell_word(dir)
+            );
+            Err(Failure::new(Exit::Error, message))
+        }
+        Contents::Damaged(why)
+        | Contents::Interrupted(why)
+        | Contents::Unfinished(why)
+        | Contents::NewerFormat(why) => Err(Failure::of_dir(&why)),
+        Contents::Empty => {
             let message =
                 format!("{shown} is not the data directory of a member; pass its --data-dir");
             Err(Failure::new(Exit::Error, message).with_etcdutl_message(format!(
                 "stat {shown}/member/snap/db: no such file or directory"
             )))
         }
-        Ok(Some(_)) => {
+        Contents::Member(_) => {
             print::note(&format!(
                 "{shown} is a data directory of kvd, which has the same format for every version \
                  of etcd: nothing to do"

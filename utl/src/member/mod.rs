@@ -4,7 +4,7 @@ pub(crate) mod owner;
 
 use std::path::Path;
 
-use store::datadir::{DataDir, DataDirError};
+use store::datadir::{Contents, DataDir};
 use store::offline::Log;
 
 use crate::failure::{Exit, Failure, io_error_message};
@@ -23,9 +23,19 @@ pub(crate) fn open_to_write(path: &Path) -> Result<DataDir, Failure> {
 
 /// Fails if the directory is not a data directory of kvd: opening it could make it one.
 fn require_data_dir(path: &Path) -> Result<(), Failure> {
-    if let Err(error @ DataDirError::Etcd { .. }) = DataDir::read_identity(path) {
-        return Err(Failure::new(Exit::Error, error.to_string()));
+    match Contents::of(path).map_err(|error| Failure::of_dir(&error))? {
+        // A writer finishes the replacement, and a reader gets an error that says so.
+        Contents::Member(_) | Contents::Interrupted(_) => Ok(()),
+        Contents::Empty => require_version(path),
+        Contents::Damaged(why)
+        | Contents::Unfinished(why)
+        | Contents::Etcd(why)
+        | Contents::NewerFormat(why) => Err(Failure::of_dir(&why)),
     }
+}
+
+/// A member that was stopped during its first start has this file already.
+fn require_version(path: &Path) -> Result<(), Failure> {
     let version = DataDir::version_file(path);
     std::fs::metadata(path).and_then(|_| std::fs::metadata(&version)).map(drop).map_err(|error| {
         let why = io_error_message("open", &version, &error);

@@ -21,7 +21,7 @@ use std::path::Path;
 use etcd_data::{Database, SourceData};
 use sha2::{Digest, Sha256};
 use store::Fatal;
-use store::datadir::DataDir;
+use store::datadir::{Contents, DataDir};
 use store::mvcc::Member;
 use store::offline::NewestState;
 use store::snapshot::Checksum;
@@ -195,7 +195,18 @@ pub(crate) struct StoppedMember {
 }
 
 fn is_data_dir(path: &Path) -> bool {
-    DataDir::version_file(path).is_file()
+    match Contents::of(path) {
+        Ok(
+            Contents::Member(_)
+            | Contents::Damaged(_)
+            | Contents::Interrupted(_)
+            | Contents::Unfinished(_)
+            | Contents::NewerFormat(_),
+        ) => true,
+        Ok(Contents::Etcd(_)) => false,
+        // etcd's reader also takes a folder `member`, and explains what is wrong with any other.
+        Ok(Contents::Empty) | Err(_) => DataDir::version_file(path).is_file(),
+    }
 }
 
 impl StoppedMember {

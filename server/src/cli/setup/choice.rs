@@ -142,7 +142,7 @@ fn choose_cluster(
     if spans.windows(2).all(|pair| pair[1].succeeds(&pair[0])) {
         return Ok(None);
     }
-    let identity = Machine::examine(arguments).ok().and_then(|machine| machine.identity);
+    let identity = Machine::examine(arguments).ok().and_then(|machine| machine.data.identity());
     let own = spans.iter().find(|span| identity.is_some_and(|it| it.cluster_id == span.id));
     // After a loss, `kvd init` may have founded an empty cluster by mistake.
     let has_replaced = |own: &Span| {

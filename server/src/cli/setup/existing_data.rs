@@ -5,7 +5,7 @@ use std::fs;
 use std::path::{Path, PathBuf};
 
 use anyhow::ensure;
-use store::datadir::{DataDir, DataDirError};
+use store::datadir::{Contents, member_folder};
 
 use super::arguments::Arguments;
 use super::machine::{Machine, SYSTEM_DATA_DIR};
@@ -67,7 +67,7 @@ pub(super) fn check_disk_is_present(
 /// pointing the clients at an empty cluster.
 fn refuse_several_members(machine: &Machine) -> anyhow::Result<()> {
     let members: BTreeSet<String> = nested_data_dirs(&machine.data_dir)
-        .filter(|dir| matches!(DataDir::read_identity(dir), Ok(Some(_))))
+        .filter(|dir| matches!(Contents::of(dir), Ok(Contents::Member(_))))
         .filter_map(|dir| Some(quoted(Path::new(dir.file_name()?))))
         .collect();
     ensure!(
@@ -105,7 +105,7 @@ fn candidates(machine: &Machine) -> BTreeSet<PathBuf> {
 
 /// Leaves out the folder `member` and old copies of it, which look like data directories of early releases.
 fn nested_data_dirs(dir: &Path) -> impl Iterator<Item = PathBuf> {
-    entries(dir).filter(|entry| entry.join("member").is_dir())
+    entries(dir).filter(|entry| member_folder(entry).is_dir())
 }
 
 fn entries(dir: &Path) -> impl Iterator<Item = PathBuf> {
@@ -114,21 +114,24 @@ fn entries(dir: &Path) -> impl Iterator<Item = PathBuf> {
 
 fn directory_notice(machine: &Machine, dir: &Path) -> Option<String> {
     let from = quoted(dir);
-    match DataDir::read_identity(dir) {
+    match Contents::of(dir).ok()? {
         // Advising `--data-dir` would leave the data where a purge of etcd's package deletes it.
-        Ok(Some(_)) => Some(format!(
+        Contents::Member(_)
+        | Contents::Damaged(_)
+        | Contents::Interrupted(_)
+        | Contents::NewerFormat(_) => Some(format!(
             "{from} has the data of a kvd member, and this command creates an empty cluster. To keep that \
              data, run that member with its own settings instead. docs/start/from-etcd.md shows how to \
              move it to kvd.service, where kvd init adopts it."
         )),
-        Err(DataDirError::Etcd { .. }) => Some(format!(
+        Contents::Etcd(_) => Some(format!(
             "{from} contains etcd's data, and this command creates an empty cluster. To keep that data, stop \
              etcd's clients, then stop etcd on every machine, and run this before kvd init:\n\n  \
              {}\n\n\
              docs/start/from-etcd.md has the full procedure.",
             migrate_command(machine, dir)
         )),
-        _ => None,
+        Contents::Empty | Contents::Unfinished(_) => None,
     }
 }
 

@@ -26,7 +26,7 @@ use crate::ops::join::tokens::{FIRST_TOKEN_FILE, NewToken};
 use crate::process::{bootstrap, peer_search};
 
 pub(super) fn run(arguments: &Arguments, machine: &Machine) -> anyhow::Result<()> {
-    if machine.identity.is_none() {
+    if !machine.data.exists() {
         existing_data::check_disk_is_present(arguments, machine)?;
         existing_data::check(machine)?;
     }
@@ -35,7 +35,7 @@ pub(super) fn run(arguments: &Arguments, machine: &Machine) -> anyhow::Result<()
     let address = own_address(arguments, machine)?;
     let mut settings = member_settings::merge(arguments, machine, &address)?;
     ensure!(
-        !has_peers || (has_authority || has_given_ca) && machine.identity.is_some(),
+        !has_peers || (has_authority || has_given_ca) && machine.data.exists(),
         "--peers is for a member of a cluster whose addresses have changed, and {} has none that kvd init \
          or kvd join has set up; give its --data-dir, or leave --peers out. For a cluster that was set up \
          by hand, add --ca-cert and --ca-key",
@@ -44,7 +44,7 @@ pub(super) fn run(arguments: &Arguments, machine: &Machine) -> anyhow::Result<()
     set_bootstrap_options(arguments, machine, has_authority, &mut settings)?;
     let config = member_settings::check(&settings)?;
     machine.check_can_start(&config)?;
-    if let Some(identity) = machine.identity
+    if let Some(identity) = machine.data.identity()
         && machine.previous.given("pki-dir").is_none()
         && !has_peers
     {
@@ -53,7 +53,7 @@ pub(super) fn run(arguments: &Arguments, machine: &Machine) -> anyhow::Result<()
 
     let authority = machine.authority(arguments)?;
     let has_moved = has_authority
-        && machine.identity.is_some()
+        && machine.data.exists()
         && member_settings::previous_address(machine).is_some_and(|old| old != address);
     let needs_token =
         !(has_moved || has_peers) || arguments.token_file.is_some() || arguments.rebuilds();
@@ -97,7 +97,7 @@ fn set_bootstrap_options(
     has_authority: bool,
     settings: &mut Settings,
 ) -> anyhow::Result<()> {
-    if machine.identity.is_some() {
+    if machine.data.exists() {
         // The member may be in the middle of a replacement.
         member_settings::copy(
             &machine.previous,
@@ -205,7 +205,7 @@ fn join_instructions(
     address: &Address,
     token: &Token,
 ) -> String {
-    let data = match machine.identity {
+    let data = match machine.data.identity() {
         Some(_) if !arguments.rebuilds() => "keeps its data",
         _ => "is the first of a new cluster",
     };

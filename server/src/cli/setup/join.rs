@@ -10,12 +10,14 @@ use store::datadir::Reason;
 use super::arguments::Arguments;
 use super::machine::Machine;
 use super::member_settings::{self, set};
+use super::own_data::OwnData;
 use super::rebuild::{Trace, revoked_in};
 use super::{TWO_MEMBERS, instructions, old_member, print_line, quoted};
 use crate::config::settings::Settings;
 use crate::config::{Error, options, value};
 use crate::http::client_runtime::runtime;
 use crate::limits;
+use crate::net::tls::device::Fingerprint;
 use crate::net::tls::joining::HandshakeError;
 use crate::net::tls::pki;
 use crate::ops::join::address::{self, Address};
@@ -42,9 +44,12 @@ pub(super) fn run(
     old_member::check_log_disk(arguments, machine, &config)?;
 
     // Nothing on this machine is stopped or moved until the cluster has admitted it.
-    let data = machine.identity;
+    let data = machine.data.identity();
     let wants_standby = arguments.settings.given("standby").map(|_| config.join.is_standby);
     let mut request = JoinRequest { data, wants_standby, ..JoinRequest::new(&token, &config) };
+    if machine.data == OwnData::Damaged {
+        request.revoked = old_revocations(machine);
+    }
     let admission =
         runtime.block_on(request_admission(arguments, machine, member, &token, &mut request))?;
     drop(runtime);
@@ -70,6 +75,10 @@ pub(super) fn run(
         machine.name,
         instructions(machine, &config)
     ))
+}
+
+fn old_revocations(machine: &Machine) -> Vec<Fingerprint> {
+    Trace::of_directory(&machine.data_dir).as_ref().map(revoked_in).unwrap_or_default()
 }
 
 fn voter_outcome(admission: &Admission) -> String {
@@ -281,8 +290,7 @@ async fn request_admission(
                     .take()
                     .context("the cluster objects to data that was not offered")?;
                 old_member::ask_to_set_aside(arguments, machine, old)?;
-                let old_data = Trace::of_directory(&machine.data_dir);
-                request.revoked = old_data.as_ref().map(revoked_in).unwrap_or_default();
+                request.revoked = old_revocations(machine);
                 waiting.since = None;
             }
             Err(HandshakeError::OtherAuthority) => bail!(

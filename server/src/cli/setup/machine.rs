@@ -8,10 +8,11 @@ use std::path::{Path, PathBuf};
 
 use anyhow::{Context, bail, ensure};
 use base::{programs, text};
-use store::datadir::{DataDir, DataDirError, Identity};
+use store::datadir::{Contents, DataDir};
 
 use super::arguments::Arguments;
 use super::directories::Directories;
+use super::own_data::OwnData;
 use super::quoted;
 use super::systemd::systemctl;
 use crate::atomic_file::replace_file;
@@ -44,12 +45,7 @@ pub(super) struct Machine {
     pub(super) name: String,
     /// The settings that the member has had. Empty if there are none.
     pub(super) previous: Settings,
-    /// The IDs in the data directory, if it has data.
-    pub(super) identity: Option<Identity>,
-}
-
-fn has_data(dir: &Path) -> bool {
-    !matches!(DataDir::read_identity(dir), Ok(None))
+    pub(super) data: OwnData,
 }
 
 /// Returns the settings from a command line and variables, and from the file that these name.
@@ -89,7 +85,7 @@ impl Machine {
         let name = given("name").unwrap_or_else(pki::host_name);
         // The directories of `kvd` without options, and of this command without root.
         let local = ["default.kvd".to_owned(), format!("{name}.kvd")];
-        let found = local.iter().find(|dir| has_data(Path::new(dir)));
+        let found = local.iter().find(|dir| Contents::is_occupied(Path::new(dir)));
         let local_dir = given("data-dir").or(found.cloned());
         let is_system_wide = service.is_some() || is_root && local_dir.is_none();
         let (config_file, previous, data_dir) = if is_system_wide {
@@ -105,14 +101,7 @@ impl Machine {
             let file = data_dir.join(CONFIG_FILE);
             (file.clone(), read_config_file(&file)?, data_dir)
         };
-        let identity = match DataDir::read_identity(&data_dir) {
-            Err(DataDirError::Etcd { .. }) => bail!(
-                "{} contains etcd's data; start kvd on it once, which converts it, and repeat this \
-                 command",
-                data_dir.display()
-            ),
-            other => other?,
-        };
+        let data = OwnData::examine(arguments, &data_dir)?;
         let kept_name = previous.given("name").map(|it| it.text.clone());
         let name = given("name").or(kept_name).unwrap_or(name);
         let is_service = service.is_some();
@@ -126,7 +115,7 @@ impl Machine {
             is_configured_data,
             name,
             previous,
-            identity,
+            data,
         })
     }
 
@@ -152,7 +141,7 @@ impl Machine {
         let given =
             files.map(|(certificate, key)| Authority::import(certificate, key)).transpose()?;
         // Without data, no member relies on the CA that is here.
-        if !self.has_authority() || given.is_some() && self.identity.is_none() {
+        if !self.has_authority() || given.is_some() && !self.data.exists() {
             return given.map_or_else(Authority::generate, Ok);
         }
         let own = Authority::read(&self.pki_dir())?;
@@ -195,15 +184,15 @@ impl Machine {
 
     /// Fails if the member could not have its ports or its directories.
     pub(super) fn check_can_start(&self, config: &Config) -> anyhow::Result<()> {
-        if self.is_system_wide && self.identity.is_none() {
+        if self.is_system_wide && !self.data.exists() {
             super::kubeadm::check_ports(config)?;
         }
         self.directories(config.wal_dir.as_deref()).check()?;
         if self.is_service_running() {
             return Ok(());
         }
-        if self.identity.is_some() && !self.is_service {
-            drop(DataDir::open_existing(&self.data_dir)?);
+        if self.data.exists() && !self.is_service {
+            DataDir::check_unused(&self.data_dir)?;
         }
         // The remedy in the error names options that these commands do not take.
         let cause =
@@ -240,7 +229,7 @@ impl Machine {
         if self.is_service {
             systemctl(&["stop", "kvd"])?;
         }
-        if self.identity.is_none() {
+        if !self.data.exists() {
             return Ok(None);
         }
         Ok(Some(DataDir::open_to_replace(&self.data_dir)?))
@@ -279,7 +268,7 @@ fn system_data_dir(
     let base = Path::new(service.and_then(|it| it.directory.as_deref()).unwrap_or(SYSTEM_DATA_DIR));
     let configured = previous.given("data-dir").map(|given| base.join(&given.text));
     let by_name = base.join(format!("{}.kvd", previous.text("name")));
-    let used = Some(configured.clone().unwrap_or(by_name)).filter(|dir| has_data(dir));
+    let used = Some(configured.clone().unwrap_or(by_name)).filter(|dir| Contents::is_occupied(dir));
     match (given.map(std::path::absolute).transpose()?, used) {
         (Some(given), Some(used)) if given != used => bail!(
             "this machine has a member with its data in {}; leave --data-dir out to keep it, or add \

@@ -105,7 +105,7 @@ pub(super) fn merge(
         return Err(Error::of_value(&given.origin, "is set by this command", remedy).into());
     }
     BOOTSTRAP_OPTIONS.iter().for_each(|name| settings.remove_given(name));
-    if machine.identity.is_none() {
+    if !machine.data.exists() {
         compact_by_default(&mut settings);
     }
     for (name, given) in arguments.settings.all_given() {

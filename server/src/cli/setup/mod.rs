@@ -16,6 +16,7 @@ mod machine;
 mod member_settings;
 mod old_member;
 mod outcome;
+mod own_data;
 mod rebuild;
 mod recover;
 mod replay;

@@ -10,6 +10,7 @@ use store::datadir::{Identity, Reason, Replacement, unused_name, wal_folder};
 
 use super::arguments::Arguments;
 use super::machine::Machine;
+use super::own_data::OwnData;
 use super::{confirm, print_line, quoted, systemd};
 use crate::config::Config;
 use crate::net::tls::pki::Authority;
@@ -25,7 +26,7 @@ pub(super) fn check_log_disk(
 ) -> anyhow::Result<()> {
     let Some(dir) = log_dir(machine, config)? else { return Ok(()) };
     ensure!(
-        dir.exists() || machine.identity.is_none() || arguments.settings.given("wal-dir").is_some(),
+        dir.exists() || !machine.data.exists() || arguments.settings.given("wal-dir").is_some(),
         "this machine keeps its log in {}, which does not exist; mount its disk, or give --wal-dir",
         quoted(&dir)
     );
@@ -78,7 +79,7 @@ pub(super) fn make_way(machine: &Machine, config: &Config, reason: Reason) -> an
     // The user may have moved `member` away, but not the log that it has linked to.
     let has_stray_log =
         !wal.is_symlink() && wal_dir.as_ref().is_some_and(|dir| !log_segments(dir).is_empty());
-    if machine.identity.is_none() && !has_stray_log {
+    if machine.data == OwnData::None && !has_stray_log {
         return Ok(());
     }
 

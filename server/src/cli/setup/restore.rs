@@ -70,10 +70,9 @@ pub(super) fn replace_data(
     let backups = Backups::open_all(&places);
 
     // A member that still runs, or a cluster that was rebuilt elsewhere, may be far ahead of the backups.
-    let old = installation.machine.identity.zip(replaced.as_ref());
-    let running = old.and_then(|(identity, old)| {
-        OldCluster::ask(&installation.config, identity, &old.members).ok()
-    });
+    let running = replaced
+        .as_ref()
+        .and_then(|old| OldCluster::ask(&installation.config, old, &old.members).ok());
 
     let mut plan = Plan::new(arguments, installation, restored, replaced, &backups)?;
     plan.stay_above(source.highest_revision);

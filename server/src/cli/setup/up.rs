@@ -15,13 +15,14 @@
 use std::sync::Arc;
 
 use anyhow::Context as _;
+use store::datadir::Reason;
 use tokio::net::TcpListener;
 
 use super::arguments::Arguments;
 use super::machine::Machine;
 use super::member_settings::{self, set};
 use super::rebuild::Installation;
-use super::{init, join, print_line, restore};
+use super::{init, join, old_member, print_line, restore};
 use crate::config::Config;
 use crate::config::settings::Settings;
 use crate::http::client_runtime::runtime;
@@ -50,7 +51,7 @@ pub(super) fn run(arguments: &Arguments, mut machine: Machine) -> anyhow::Result
     let authority = machine.authority(arguments)?;
     authority.write(&machine.pki_dir())?;
     pki::renew_certificates(&config)?;
-    if machine.identity.is_some() {
+    if machine.data.exists() {
         member_settings::copy(&previous, &mut settings, &KEPT_OPTIONS);
         if settings.given("self-repair").is_none() {
             member_settings::copy(&previous, &mut settings, &["self-repair"]);
@@ -72,6 +73,7 @@ pub(super) fn run(arguments: &Arguments, mut machine: Machine) -> anyhow::Result
     match (outcome, &arguments.backup) {
         (None, _) => Ok(()),
         (Some(Outcome::Admitted(admission)), _) => {
+            old_member::make_way(&machine, &config, Reason::Join)?;
             machine.forget_earlier_start();
             join::set_admitted(&mut settings, &admission);
             join::inherit_option(&mut settings, &admission, "self-repair");

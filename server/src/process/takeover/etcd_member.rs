@@ -7,7 +7,7 @@ use std::sync::Arc;
 use base::text;
 use etcd_data::{Digest, Error, RaftState, check_free_space, needed_bytes};
 use proto::etcdserverpb::{AlarmMember, AlarmType};
-use store::datadir::{DataDir, DataDirError, Replacement};
+use store::datadir::Replacement;
 
 use super::offer::{Offer, listed};
 use crate::config::Config;
@@ -28,24 +28,21 @@ pub struct EtcdMember {
 }
 
 impl EtcdMember {
-    /// Opens the data directory, if it has the data of etcd. Changes nothing.
+    /// Opens etcd's data directory. Changes nothing.
     ///
     /// # Errors
     /// If that etcd still runs, its data cannot be taken over, or there is no room for a copy.
-    pub fn find(config: &Config) -> Result<Option<Self>, Error> {
+    pub fn open(config: &Config) -> Result<Self, Error> {
         let path = &config.data_dir;
-        if !matches!(DataDir::read_identity(path), Err(DataDirError::Etcd { .. })) {
-            return Ok(None);
-        }
         let data = etcd_data::DataDir::open(path, config.wal_dir.as_deref())?;
         let member = Self::read(data, config)?;
 
         let needed = needed_bytes(member.bytes).saturating_sub(Replacement::leftover_bytes(path));
         check_free_space(path, needed)?;
-        Ok(Some(member))
+        Ok(member)
     }
 
-    /// Like [`Self::find`], for a rehearsal while etcd runs.
+    /// Like [`Self::open`], for a rehearsal while etcd runs.
     pub fn copy_running(config: &Config) -> Result<Self, Error> {
         let data = etcd_data::DataDir::open_running(&config.data_dir, config.wal_dir.as_deref())?;
         Self::read(data, config)

@@ -50,7 +50,7 @@ use crate::stop::PermanentFailure;
 /// Interval between two log lines about the progress.
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(10);
 
-/// Takes over the data of etcd in the data directory, if there is any.
+/// Takes over the data of etcd in the data directory.
 ///
 /// # Errors
 /// If the data cannot be taken over. It is not changed then.
@@ -60,11 +60,9 @@ pub fn take_over(
     tls: &TlsContexts,
 ) -> anyhow::Result<()> {
     let path = &config.data_dir;
-    if let Some(etcd_files) = Replacement::resume(path)? {
-        log_rollback_command(path, &etcd_files);
-    }
     let failed = |error: Error| takeover_error(path, &error);
-    while let Some(member) = EtcdMember::find(config).map_err(failed)? {
+    loop {
+        let member = EtcdMember::open(config).map_err(failed)?;
         for warning in &member.warnings {
             tracing::warn!("{warning}");
         }
@@ -117,8 +115,8 @@ pub fn take_over(
         if let Some(etcd_files) = replacement.commit(Some(identity))? {
             log_rollback_command(path, &etcd_files);
         }
+        return Ok(());
     }
-    Ok(())
 }
 
 /// Builds kvd's files from those of etcd, and returns the lock on the latter.
@@ -175,7 +173,7 @@ fn rollback_command(path: &Path, etcd_files: &Path) -> String {
     format!("mv {member} {own} && mv {etcd_files} {member}")
 }
 
-fn log_rollback_command(path: &Path, etcd_files: &Path) {
+pub fn log_rollback_command(path: &Path, etcd_files: &Path) {
     tracing::warn!(
         "etcd's data was taken over, and its files are in {}. To go back to etcd, losing \
          everything written from now on, stop kvd on all members, and on each of them run `{}`",

@@ -18,7 +18,9 @@ use crate::config::{Config, Error, Location, LogOutput, Url};
 use crate::net::listen::{self, TcpOptions};
 use crate::ops::backup::targets::{Bucket, Directory};
 use crate::process::member::unused_data;
-use crate::process::{bootstrap, new_cluster, own_directory, ownership};
+use crate::process::start::Start;
+use crate::process::{bootstrap, new_cluster, ownership};
+use crate::storage::mounts::NotMounted;
 use crate::telemetry::logging;
 
 pub(super) fn run_checks(settings: &Settings, config: &Config) -> Findings {
@@ -102,27 +104,25 @@ fn check_backups(context: &mut PreflightContext<'_>) {
 fn check_data_dir(context: &mut PreflightContext<'_>) -> bool {
     let config = context.config;
     let path = config.data_dir.as_path();
-    if let Err(error) = own_directory::check_present(config) {
-        let text = error.to_string();
-        let (why, remedy) = text.split_once("; ").unwrap_or((&text, "mount its disk"));
+    let start = Start::decide(config);
+    let is_mounted = !start.as_ref().is_err_and(|error| error.is::<NotMounted>());
+    if is_mounted && let Some((why, remedy)) = ownership::foreign_file(config) {
         context.problem("data-dir", why, remedy);
         return true;
     }
-    if let Some((why, remedy)) = ownership::foreign_file(config) {
-        context.problem("data-dir", why, remedy);
-        return true;
-    }
-    let has_data = match DataDir::read_identity(path) {
-        Ok(identity) => identity.is_some(),
-        Err(DataDirError::Etcd { .. }) => {
+    let has_data = match start {
+        Ok(Start::First) => false,
+        Ok(Start::Restart | Start::Resume) => true,
+        Ok(Start::Takeover) => {
             takeover::check(context);
             return true;
         }
         Err(error) => {
             let text = error.to_string();
-            let (why, remedy) = text.split_once(": ").unwrap_or((&text, "choose another one"));
+            let parts = text.split_once("; ").or_else(|| text.split_once(": "));
+            let (why, remedy) = parts.unwrap_or((&text, "choose another one"));
             context.problem("data-dir", why, remedy);
-            return false;
+            return true;
         }
     };
     if let Err(DataDirError::Locked { pid: Some(pid), .. }) = DataDir::check_unused(path) {

@@ -12,6 +12,7 @@ use super::trace::Trace;
 use crate::cli::setup::arguments::Arguments;
 use crate::cli::setup::directories::{check_writable, nearest_existing};
 use crate::cli::setup::machine::{CONFIG_FILE, Machine, read_config_file, read_settings};
+use crate::cli::setup::own_data::OwnData;
 use crate::cli::setup::systemd::systemctl;
 use crate::cli::setup::{init, kubeadm, member_settings, print_line, quoted};
 use crate::config::settings::Settings;
@@ -49,7 +50,7 @@ impl Installation {
             Kind::Managed
         } else if adopt_pod(arguments, &mut machine)? {
             Kind::Kubeadm
-        } else if machine.identity.is_none() {
+        } else if !machine.data.exists() {
             Kind::Managed
         } else if machine.is_service && machine.is_configured_data {
             Kind::Service
@@ -61,7 +62,7 @@ impl Installation {
             let address = init::own_address(arguments, &machine)?;
             let mut settings = member_settings::merge(arguments, &machine, &address)?;
             settings.remove_given("standby");
-            if machine.identity.is_none() {
+            if !machine.data.exists() {
                 member_settings::repair_by_default(&mut settings);
             }
             settings
@@ -95,9 +96,7 @@ impl Installation {
         {
             return Ok(());
         }
-        let id = self.machine.identity.map(|identity| identity.member_id);
-        let listed = old.and_then(|old| old.members.iter().find(|member| Some(member.id) == id));
-        let listed = listed.context(
+        let listed = old.and_then(Trace::own_member).context(
             "the member's name and address are not known, so nothing was changed; repeat this command with \
              --name NAME --initial-advertise-peer-urls https://ADDRESS:2380",
         )?;
@@ -211,10 +210,10 @@ fn adopt_pod(arguments: &Arguments, machine: &mut Machine) -> anyhow::Result<boo
     let data_dir = Path::new(pod.text("data-dir"));
     let is_meant = match arguments.settings.given("data-dir") {
         Some(_) => machine.data_dir == data_dir,
-        None => machine.is_system_wide && machine.identity.is_none(),
+        None => machine.is_system_wide && !machine.data.exists(),
     };
     if is_meant {
-        machine.identity = DataDir::read_identity(data_dir)?;
+        machine.data = OwnData::examine(arguments, data_dir)?;
         data_dir.clone_into(&mut machine.data_dir);
         machine.is_configured_data = true;
         machine.previous = pod;

@@ -108,7 +108,7 @@ impl Plan {
         })?;
 
         // Data without settings would look like a member that was set up by hand.
-        if installation.machine.identity.is_none() {
+        if !installation.machine.data.exists() {
             installation.write_settings()?;
         }
         let member_id = *cluster.members.keys().next().expect("the cluster has this member");

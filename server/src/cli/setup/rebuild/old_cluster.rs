@@ -10,9 +10,9 @@ use futures_util::future::join_all;
 use http::{Request, Response};
 use prost::Message as _;
 use proto::etcdserverpb::StatusResponse;
-use store::datadir::Identity;
 use store::mvcc::Member;
 
+use super::trace::Trace;
 use crate::config::{Config, Url};
 use crate::http::client_runtime::runtime;
 use crate::net::peer_request;
@@ -58,7 +58,7 @@ pub(in crate::cli::setup) enum Answer {
 impl OldCluster {
     pub(in crate::cli::setup) fn ask(
         config: &Config,
-        own: Identity,
+        own: &Trace,
         members: &[Member],
     ) -> anyhow::Result<Self> {
         let connector = Connector::new(&config.peer_tls)
@@ -74,7 +74,7 @@ impl OldCluster {
     /// As [`Self::ask`], but waits until the members have noticed a leader that has just failed.
     pub(in crate::cli::setup) fn ask_until_settled(
         config: &Config,
-        own: Identity,
+        own: &Trace,
         members: &[Member],
     ) -> anyhow::Result<Self> {
         let deadline = Instant::now() + config.election_timeout * STALE_LEADER_TIMEOUTS;
@@ -139,7 +139,7 @@ impl OldCluster {
 }
 
 impl Peer {
-    async fn ask(connector: &Connector, own: Identity, member: &Member) -> Self {
+    async fn ask(connector: &Connector, own: &Trace, member: &Member) -> Self {
         let urls = member.peer_urls.iter().filter_map(|url| Url::parse(url).ok());
         let answers = join_all(urls.map(|url| Answer::fetch(connector, url, own.cluster_id))).await;
         Self {
@@ -148,7 +148,7 @@ impl Peer {
             } else {
                 member.name.clone()
             },
-            is_own: member.id == own.member_id,
+            is_own: Some(member.id) == own.member_id,
             is_voter: !member.is_learner,
             answer: answers
                 .into_iter()
@@ -163,7 +163,7 @@ impl Peer {
 }
 
 impl Answer {
-    async fn fetch(connector: &Connector, url: Url, cluster_id: u64) -> Self {
+    async fn fetch(connector: &Connector, url: Url, cluster_id: Option<u64>) -> Self {
         let request = peer_request::fetch(connector, &url, Request::get(REPORT_PATH));
         match tokio::time::timeout(ANSWER_TIMEOUT, request).await {
             Ok(Ok(page)) if page.status() == DAMAGED_STATUS => {
@@ -180,7 +180,7 @@ impl Answer {
         }
     }
 
-    fn parse(page: &Response<Vec<u8>>, cluster_id: u64) -> Option<Self> {
+    fn parse(page: &Response<Vec<u8>>, cluster_id: Option<u64>) -> Option<Self> {
         let report: serde_json::Value = serde_json::from_slice(page.body()).ok()?;
         let status =
             StatusResponse::decode(&*STANDARD.decode(report["status"].as_str()?).ok()?).ok()?;
@@ -188,7 +188,8 @@ impl Answer {
         let revision = header.revision;
         let has_leader = status.leader != 0;
         Some(match header.cluster_id {
-            id if id == cluster_id => {
+            // Without an ID to compare, a running cluster must not be dismissed as another one.
+            id if cluster_id.is_none_or(|own| own == id) => {
                 Self::Member { revision, last_index: status.raft_index, has_leader }
             }
             id => Self::OtherCluster { id, revision, has_leader },

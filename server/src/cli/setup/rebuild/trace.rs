@@ -21,8 +21,10 @@ use crate::storage::lineage::{self, Lineage, Predecessor};
 
 #[derive(Clone, Default)]
 pub(in crate::cli::setup) struct Trace {
-    /// Unknown for a snapshot file that is not named like a backup.
-    pub(super) cluster_id: Option<u64>,
+    /// Unknown for a snapshot file that is not named like a backup, and for a damaged directory.
+    pub(in crate::cli::setup) cluster_id: Option<u64>,
+    /// The member that these files belong to.
+    pub(super) member_id: Option<u64>,
     pub(super) revision: i64,
     /// The last entry of the log that was applied. A deposed leader may have entries that were never
     /// committed, so the term counts before the index.
@@ -36,6 +38,7 @@ impl Trace {
         let store = &state.store;
         let mut trace = Self {
             cluster_id: dir.identity().map(|identity| identity.cluster_id),
+            member_id: state.member_id(dir),
             revision: store.revision(),
             last: store.applied(),
             members: store.members(),
@@ -55,6 +58,7 @@ impl Trace {
         let records = state.tables.get(RECORDS).into_iter().flatten();
         Ok(Self {
             cluster_id,
+            member_id: None,
             revision: snapshot.revision()?,
             last: state.applied,
             members: snapshot.members(),
@@ -83,6 +87,10 @@ impl Trace {
         {
             self.records.insert(swap.key, swap.value.into());
         }
+    }
+
+    pub(in crate::cli::setup) fn own_member(&self) -> Option<&Member> {
+        self.members.iter().find(|member| Some(member.id) == self.member_id)
     }
 
     pub(super) fn record<T: DeserializeOwned>(&self, key: &str) -> Option<T> {
@@ -138,7 +146,10 @@ pub(super) fn related_to<'a>(own: &'a [Trace], all: &'a [Trace]) -> Vec<&'a Trac
 pub(super) fn set_aside_in(data_dir: &Path) -> Vec<Trace> {
     let folders = data_dir.read_dir().into_iter().flatten().flatten().map(|entry| entry.path());
     folders
-        .filter(|folder| !folder.ends_with("member") && folder.join("VERSION").exists())
+        .filter(|folder| {
+            !folder.ends_with("member")
+                && (folder.join("VERSION").exists() || folder.join("db").is_dir())
+        })
         .filter_map(|folder| Trace::of_directory(&folder))
         .collect()
 }

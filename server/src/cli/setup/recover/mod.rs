@@ -18,32 +18,31 @@ use crate::process::peer_search;
 pub(super) fn run(arguments: &Arguments, machine: &Machine) -> anyhow::Result<()> {
     let mut installation = Installation::find(arguments, machine)?;
     let shown_dir = quoted(installation.data_dir());
-    let identity = installation.machine.identity.with_context(|| {
-        format!(
-            "{shown_dir} has no data to recover; check that its disk is mounted, or give --data-dir. \
-             kvd restore starts from a backup instead"
-        )
-    })?;
+    ensure!(
+        installation.machine.data.exists(),
+        "{shown_dir} has no data to recover; check that its disk is mounted, or give --data-dir. \
+         kvd restore starts from a backup instead"
+    );
 
     print_line(&format!("Reading the data in {shown_dir}."));
     let dir = DataDir::open_unlocked(installation.data_dir())?;
     check_log_disk(arguments, &dir)?;
     let preview = read_state(&dir)?;
+    let trace = Trace::of_member(&dir, &preview);
     let members = members_to_ask(&dir, &preview);
     let revision = preview.store.revision();
-    let cluster = OldCluster::ask_until_settled(&installation.config, identity, &members)?;
-    report::print_data(identity, &preview, &cluster);
+    let cluster = OldCluster::ask_until_settled(&installation.config, &trace, &members)?;
+    report::print_data(trace.cluster_id, &preview, &cluster);
     cluster.check_is_down()?;
     check_successor(arguments, &cluster, revision)?;
 
-    let trace = Trace::of_member(&dir, &preview);
     installation.identify_member(Some(&trace))?;
     let backups = Backups::open_all(&backup_places(&installation, Some(&trace)));
-    let mut plan = Plan::new(arguments, &installation, trace, None, &backups)?;
+    let mut plan = Plan::new(arguments, &installation, trace.clone(), None, &backups)?;
     plan.stay_above(cluster.highest_revision());
-    report::print_losses(&preview, &cluster);
+    report::print_losses(&dir, &preview, &cluster);
     plan.print_certificates();
-    report::print_newer_data(arguments, identity, &preview, &cluster, &backups);
+    report::print_newer_data(arguments, trace.cluster_id, &preview, &cluster, &backups);
 
     installation.check_files(arguments)?;
     let sizes = preview.store.sizes();
@@ -56,7 +55,7 @@ pub(super) fn run(arguments: &Arguments, machine: &Machine) -> anyhow::Result<()
     if !arguments.assumes_yes {
         ask()?;
         // The other machines may have come back while the user was thinking.
-        let again = OldCluster::ask_until_settled(&installation.config, identity, &members)?;
+        let again = OldCluster::ask_until_settled(&installation.config, &trace, &members)?;
         again.check_is_down()?;
         ensure!(
             again.successor(revision) == cluster.successor(revision),
@@ -70,7 +69,7 @@ pub(super) fn run(arguments: &Arguments, machine: &Machine) -> anyhow::Result<()
     let locked = installation.machine.stop_member()?.context("the data has disappeared")?;
     let state = read_state(&locked)?;
     ensure!(
-        locked.identity() == Some(identity) && state.store.applied() == previewed_entry,
+        locked.identity() == dir.identity() && state.store.applied() == previewed_entry,
         "the data has changed in the meantime, so nothing was replaced. The member is stopped; start it, or \
          repeat this command"
     );

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::path::PathBuf;
 
 use base::text;
-use store::datadir::Identity;
+use store::datadir::DataDir;
 use store::offline::NewestState;
 
 use crate::cli::setup::arguments::Arguments;
@@ -15,12 +15,12 @@ use crate::config::S3Options;
 use crate::ops::backup::catalog::Range;
 
 /// Prints the figures by which machines can be compared.
-pub(super) fn print_data(identity: Identity, state: &NewestState, cluster: &OldCluster) {
+pub(super) fn print_data(cluster_id: Option<u64>, state: &NewestState, cluster: &OldCluster) {
     let store = &state.store;
     let last = store.applied();
     print_line(&format!(
-        "  Cluster     {:x}\n  Revision    {}\n  Keys        {}\n  Last entry  {} of term {}",
-        identity.cluster_id,
+        "  Cluster     {}\n  Revision    {}\n  Keys        {}\n  Last entry  {} of term {}",
+        cluster_id.map_or("unknown".to_owned(), |id| format!("{id:x}")),
         store.revision(),
         store.sizes().keys,
         last.index,
@@ -40,10 +40,12 @@ pub(super) fn print_data(identity: Identity, state: &NewestState, cluster: &OldC
     }
 }
 
-pub(super) fn print_losses(state: &NewestState, cluster: &OldCluster) {
+pub(super) fn print_losses(dir: &DataDir, state: &NewestState, cluster: &OldCluster) {
     if let Some(loss) = &state.loss {
         print_line(&format!("Warning: {loss}."));
-    } else if cluster.is_majority(|peer| peer.is_own || peer.is_running()) {
+    } else if dir.identity().is_some()
+        && cluster.is_majority(|peer| peer.is_own || peer.is_running())
+    {
         print_line(
             "Warning: this data is intact, and the cluster would have a quorum if this member were running. \
              Try starting it first, which loses nothing.",
@@ -64,7 +66,7 @@ pub(super) fn print_losses(state: &NewestState, cluster: &OldCluster) {
 
 pub(super) fn print_newer_data(
     arguments: &Arguments,
-    identity: Identity,
+    cluster_id: Option<u64>,
     state: &NewestState,
     cluster: &OldCluster,
     backups: &[Backups],
@@ -93,20 +95,19 @@ pub(super) fn print_newer_data(
 
     // A deposed leader may have a higher revision, from entries that were never committed.
     let has_later_term = |range: &Range| {
-        range.cluster_id() == identity.cluster_id
+        Some(range.cluster_id()) == cluster_id
             && range.end.is_some_and(|(_, last)| last.term > state.store.applied().term)
     };
     let is_newer = |range: &&Range| range.revision > own_revision || has_later_term(range);
     for Backups { location, s3, catalog, .. } in backups {
         // Another cluster that ended before this one did was only a rehearsal.
-        let own_ranges = catalog.ranges.iter().filter(|it| it.cluster_id() == identity.cluster_id);
+        let own_ranges = catalog.ranges.iter().filter(|it| Some(it.cluster_id()) == cluster_id);
         let own_end = own_ranges.map(|range| range.until).max().unwrap_or(0);
-        let is_current =
-            |it: &&Range| it.cluster_id() == identity.cluster_id || it.until >= own_end;
+        let is_current = |it: &&Range| Some(it.cluster_id()) == cluster_id || it.until >= own_end;
         let newer = catalog.ranges.iter().filter(is_newer).filter(is_current);
         let Some(range) = newer.max_by_key(|range| range.until) else { continue };
         let id = range.cluster_id();
-        let whose = match id == identity.cluster_id {
+        let whose = match cluster_id.is_none_or(|own| own == id) {
             true => "newer data".to_owned(),
             false => format!("data of another cluster, {id:x}, which may be this one's successor"),
         };

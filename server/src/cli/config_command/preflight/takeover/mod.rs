@@ -61,9 +61,8 @@ pub(super) fn warn_of_running_etcd(context: &mut PreflightContext<'_>) {
 
 fn rehearse(context: &mut PreflightContext<'_>) -> Result<(), Error> {
     let config = context.config;
-    let (member, is_running) = match EtcdMember::find(config) {
-        Ok(None) => return Ok(()),
-        Ok(Some(member)) => (member, false),
+    let (member, is_running) = match EtcdMember::open(config) {
+        Ok(member) => (member, false),
         Err(Error::InUse(_)) => (EtcdMember::copy_running(config)?, true),
         Err(error) => return Err(error),
     };
