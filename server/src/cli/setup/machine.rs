@@ -59,7 +59,9 @@ pub(super) fn read_settings(
     let mut settings =
         merge_sources(flags, problems, variables, |path| text::read(Path::new(path)));
     if let Some(problem) = settings.problems.drain(..).next() {
-        bail!("the member's current settings cannot be used: {problem}");
+        bail!(
+            "the member's current settings cannot be used: {problem}. If that file is damaged, move it away, and repeat this command"
+        );
     }
     settings.remove_given("config-file");
     Ok(settings)
@@ -140,8 +142,9 @@ impl Machine {
         let files = arguments.ca_cert.as_ref().zip(arguments.ca_key.as_ref());
         let given =
             files.map(|(certificate, key)| Authority::import(certificate, key)).transpose()?;
-        // Without data, no member relies on the CA that is here.
-        if !self.has_authority() || given.is_some() && !self.data.exists() {
+        // A new cluster can do with a new CA, and without data, no member relies on the one that is here.
+        let is_given_up = arguments.rebuilds() && Authority::is_damaged(&self.pki_dir());
+        if !self.has_authority() || is_given_up || given.is_some() && !self.data.exists() {
             return given.map_or_else(Authority::generate, Ok);
         }
         let own = Authority::read(&self.pki_dir())?;

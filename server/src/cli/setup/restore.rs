@@ -77,7 +77,7 @@ pub(super) fn replace_data(
     let mut plan = Plan::new(arguments, installation, restored, replaced, &backups)?;
     plan.stay_above(source.highest_revision);
     plan.stay_above(running.map_or(0, |cluster| cluster.highest_revision()));
-    let keys = plan.carry_out(installation, &snapshot, Reason::Restore)?;
+    let keys = plan.carry_out(arguments, installation, &snapshot, Reason::Restore)?;
     plan.print_certificates();
     Ok(keys)
 }

@@ -115,6 +115,12 @@ impl Authority {
         Ok(Self { certificate: read(CA_CERTIFICATE)?, key: read(CA_KEY)? })
     }
 
+    /// True if the directory has a part of a CA, but no certificate with its key.
+    pub fn is_damaged(dir: &Path) -> bool {
+        let has_part = [CA_CERTIFICATE, CA_KEY].iter().any(|name| dir.join(name).exists());
+        has_part && !Self::read(dir).is_ok_and(|stored| stored.has_key_of(&stored))
+    }
+
     /// Writes the CA into a directory, unless it is there. The certificates of another CA are removed.
     pub fn write(&self, dir: &Path) -> anyhow::Result<()> {
         if Self::read(dir).is_ok_and(|stored| stored == *self) {
@@ -122,6 +128,12 @@ impl Authority {
         }
         let created = fs::DirBuilder::new().recursive(true).mode(0o700).create(dir);
         created.with_context(|| format!("cannot create {}", dir.display()))?;
+        if Self::is_damaged(dir) {
+            for file in [CA_CERTIFICATE, CA_KEY].map(|name| dir.join(name)) {
+                // One of the two may be intact, and the other missing.
+                let _ = fs::rename(&file, file.with_added_extension("damaged"));
+            }
+        }
         for name in [MEMBER_CERTIFICATE, CLIENT_CERTIFICATE, CA_CERTIFICATE] {
             // Usually there is none.
             let _ = fs::remove_file(dir.join(name));
@@ -291,7 +303,11 @@ impl Leaf {
     /// True if the certificate is missing, lacks a host, or is in the last third of its lifetime.
     fn is_due(&self) -> bool {
         let chain = x509::certificates(&self.certificate).unwrap_or_default();
-        let Some(der) = chain.first().filter(|_| self.key.exists()) else { return true };
+        let Some(der) = chain.first() else { return true };
+        let is_damaged = |pem: Vec<u8>| PrivateKeyDer::from_pem_slice(&pem).is_err();
+        if !self.key.exists() || fs::read(&self.key).is_ok_and(is_damaged) {
+            return true;
+        }
         let (Ok((_, parsed)), Ok(names)) =
             (x509_parser::parse_x509_certificate(der), x509::names(der))
         else {

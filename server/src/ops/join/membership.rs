@@ -131,7 +131,7 @@ async fn responds(member: &Member, connector: &Connector) -> bool {
 }
 
 /// True if the member accepts connections at one of its peer URLs.
-pub(super) async fn is_listening(member: &Member) -> bool {
+pub async fn is_listening(member: &Member) -> bool {
     let connect = async |url: Url| {
         let addresses = resolver::resolve(url.host(), url.port()).await.unwrap_or_default();
         TcpStream::connect(addresses.as_slice()).await.is_ok()

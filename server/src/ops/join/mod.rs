@@ -47,7 +47,7 @@ use crate::replica::Replica;
 use crate::stop::PermanentFailure;
 
 pub use self::auto_replace::addresses;
-pub use self::membership::update_peer_urls;
+pub use self::membership::{is_listening, update_peer_urls};
 
 /// Interval at which a member checks its certificates and tokens. Short, because the clock may be set.
 const RENEWAL_CHECK_INTERVAL_MAX: Duration = Duration::from_secs(5);

@@ -18,6 +18,7 @@ use crate::cli::setup::{init, kubeadm, member_settings, print_line, quoted};
 use crate::config::settings::Settings;
 use crate::config::{Config, InitialMember, Url};
 use crate::net::tls::device::Fingerprint;
+use crate::net::tls::pki::Authority;
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(in crate::cli::setup) enum Kind {
@@ -113,7 +114,9 @@ impl Installation {
         &self,
         arguments: &Arguments,
     ) -> anyhow::Result<Option<Fingerprint>> {
-        if !self.machine.has_authority() && arguments.ca_key.is_none() {
+        let has_own =
+            self.machine.has_authority() && !Authority::is_damaged(&self.machine.pki_dir());
+        if !has_own && arguments.ca_key.is_none() {
             return Ok(None);
         }
         self.machine.authority(arguments)?.key_fingerprint().map(Some)
@@ -127,6 +130,13 @@ impl Installation {
             return check_writable("--data-dir", nearest_existing(self.data_dir()));
         }
         self.machine.authority(arguments)?.fingerprint()?;
+        if arguments.ca_key.is_none() && Authority::is_damaged(&self.machine.pki_dir()) {
+            print_line(&format!(
+                "Warning: the CA in {} is damaged, so the new cluster gets a new one, and all clients need \
+                 new certificates. To keep the CA, give another member's copy with --ca-cert and --ca-key.",
+                quoted(&self.machine.pki_dir())
+            ));
+        }
         self.machine.directories(self.config.wal_dir.as_deref()).check()?;
         if let Some(wal_dir) = &self.config.wal_dir {
             ensure!(
@@ -161,11 +171,13 @@ impl Installation {
         }
     }
 
-    pub(super) fn write_settings(&self) -> anyhow::Result<()> {
-        match self.kind {
-            Kind::Managed => self.machine.write_settings(&self.settings),
-            _ => Ok(()),
+    /// Writes all that the member needs for a start besides its data.
+    pub(super) fn write_settings(&self, arguments: &Arguments) -> anyhow::Result<()> {
+        if self.kind != Kind::Managed {
+            return Ok(());
         }
+        self.machine.authority(arguments)?.write(&self.machine.pki_dir())?;
+        self.machine.write_settings(&self.settings)
     }
 
     /// Starts the new member, or says how to, and says how the other machines join it.

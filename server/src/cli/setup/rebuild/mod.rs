@@ -91,6 +91,7 @@ impl Plan {
     /// Replaces the data of the stopped member, whose directory the caller has locked. Returns the number of keys.
     pub(super) fn carry_out(
         &self,
+        arguments: &Arguments,
         installation: &Installation,
         data: &dyn Source,
         reason: Reason,
@@ -109,7 +110,7 @@ impl Plan {
 
         // Data without settings would look like a member that was set up by hand.
         if !installation.machine.data.exists() {
-            installation.write_settings()?;
+            installation.write_settings(arguments)?;
         }
         let member_id = *cluster.members.keys().next().expect("the cluster has this member");
         let identity = Identity { cluster_id: cluster.cluster_id, member_id };
@@ -117,7 +118,7 @@ impl Plan {
             let aside = quoted(&aside);
             print_line(&format!("The old member's data is in {aside}. kvd does not use it."));
         }
-        installation.write_settings()?;
+        installation.write_settings(arguments)?;
         Ok(keys)
     }
 }

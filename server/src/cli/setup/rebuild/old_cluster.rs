@@ -3,7 +3,7 @@
 use std::io;
 use std::time::{Duration, Instant};
 
-use anyhow::{Context as _, bail};
+use anyhow::bail;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use futures_util::future::join_all;
@@ -17,6 +17,7 @@ use crate::config::{Config, Url};
 use crate::http::client_runtime::runtime;
 use crate::net::peer_request;
 use crate::net::tls::Connector;
+use crate::ops::join::is_listening;
 use crate::raft::peer::pages::{DAMAGED_STATUS, READABLE_REVISION_HEADER, REPORT_PATH};
 
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(5);
@@ -37,7 +38,7 @@ pub(in crate::cli::setup) struct Peer {
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(in crate::cli::setup) enum Answer {
     None,
-    /// Something runs there, but refuses our certificate or is too old to send a report.
+    /// Something runs there, but we have no certificate that it accepts, or it is too old to send a report.
     Unknown,
     /// The member waits for its replacement, and has no vote meanwhile.
     Damaged {
@@ -61,10 +62,10 @@ impl OldCluster {
         own: &Trace,
         members: &[Member],
     ) -> anyhow::Result<Self> {
-        let connector = Connector::new(&config.peer_tls)
-            .context("cannot ask the other members whether they have a quorum")?;
+        // Damaged certificates must not prevent a recovery.
+        let connector = Connector::new(&config.peer_tls).ok();
         let runtime = runtime()?;
-        let requests = members.iter().map(|member| Peer::ask(&connector, own, member));
+        let requests = members.iter().map(|member| Peer::ask(connector.as_ref(), own, member));
         let peers = runtime.block_on(join_all(requests));
         // Dropping it would wait for lookups at a name server that may be down.
         runtime.shutdown_background();
@@ -139,9 +140,15 @@ impl OldCluster {
 }
 
 impl Peer {
-    async fn ask(connector: &Connector, own: &Trace, member: &Member) -> Self {
+    async fn ask(connector: Option<&Connector>, own: &Trace, member: &Member) -> Self {
         let urls = member.peer_urls.iter().filter_map(|url| Url::parse(url).ok());
-        let answers = join_all(urls.map(|url| Answer::fetch(connector, url, own.cluster_id))).await;
+        let answers = match connector {
+            Some(connector) => {
+                join_all(urls.map(|url| Answer::fetch(connector, url, own.cluster_id))).await
+            }
+            None if is_listening(member).await => vec![Answer::Unknown],
+            None => Vec::new(),
+        };
         Self {
             name: if member.name.is_empty() {
                 format!("{:x}", member.id)

@@ -75,7 +75,7 @@ pub(super) fn run(arguments: &Arguments, machine: &Machine) -> anyhow::Result<()
     );
     let data = state.store.snapshot_source();
     rebuild::mention_server_token(&data)?;
-    let keys = plan.carry_out(&installation, &data, Reason::Recover)?;
+    let keys = plan.carry_out(arguments, &installation, &data, Reason::Recover)?;
     drop((data, state, locked));
 
     print_line(&format!(
