@@ -7,7 +7,7 @@ use std::sync::Arc;
 use anyhow::{Context, anyhow};
 use base::text;
 use store::Fatal;
-use store::boot::{self, StatePaths};
+use store::boot::{self, SnapshotAhead, StatePaths};
 use store::datadir::{Contents, DataDir, markers, wal_folder};
 use store::memberships::Memberships;
 use store::mvcc::{Store, StoreOptions};
@@ -156,7 +156,10 @@ impl Member {
 
         let (wal, recovered) = open_log(config, &data_dir, stored_identity)?;
         let paths = StatePaths::of(&data_dir);
-        boot::adopt_snapshot(&paths, &wal, &recovered)?;
+        if let Some(snapshot) = SnapshotAhead::find(&paths, &wal, &recovered)? {
+            check_one_moment(config, &data_dir, &snapshot)?;
+            snapshot.adopt(&wal);
+        }
         let has_entries = wal.last().is_some();
         let takeover = takeover::read_record(&data_dir)?;
         let is_successor = markers::SUCCESSOR.exists(data_dir.path());
@@ -212,6 +215,37 @@ impl Member {
             _data_dir: data_dir,
         })
     }
+}
+
+/// Refuses a snapshot file that was left behind when the rest of the directory went back in time.
+fn check_one_moment(
+    config: &Config,
+    dir: &DataDir,
+    snapshot: &SnapshotAhead,
+) -> anyhow::Result<()> {
+    let Some(identity) = dir.identity() else { return Ok(()) };
+    let Some(what) = snapshot.contradiction(identity.member_id) else { return Ok(()) };
+    let what = format!("{}: {what}", dir.wal().display());
+    let go_back = format!(
+        "If you have copied a backup over this directory, move {} away, and copy the backup again",
+        text::shell_word(dir.member())
+    );
+
+    // A repair loses nothing more if the others have the data, or if only the log has gone back.
+    let engine = boot::open_engine_read_only(&dir.db(), StoreOptions::default()).ok().flatten();
+    let is_only_log_old = engine.is_some_and(|engine| engine.applied() >= snapshot.applied);
+    if is_only_log_old || !snapshot.is_of_only_voter(identity.member_id) {
+        let steps = replacement_instructions(config, Some(identity));
+        let remedy =
+            format!("{go_back}. Otherwise, the disk has lost acknowledged writes. {steps}");
+        return Err(LostEntries { what, remedy }.into());
+    }
+    Err(PermanentFailure(format!(
+        "{what}. Nothing was changed. {go_back}. To continue from the later moment instead, run:\n  \
+         kvutl repair {}",
+        text::shell_word(dir.path())
+    ))
+    .into())
 }
 
 /// Returns this member as the member table has it. Until the first checkpoint, only the log has it.

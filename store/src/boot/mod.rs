@@ -36,7 +36,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
-pub use adopt::adopt_snapshot;
+pub use adopt::SnapshotAhead;
 use attempts::OpenAttempts;
 pub use init::{InitProgress, init_empty, init_from_source};
 pub use install::Installation;

@@ -39,6 +39,11 @@ impl Log {
         Ok((!recovered.created).then_some(Self { wal, recovered }))
     }
 
+    /// Returns the newest snapshot file of `dir`, if this log does not reach it.
+    pub fn snapshot_ahead(&self, dir: &DataDir) -> Result<Option<boot::SnapshotAhead>, Fatal> {
+        boot::SnapshotAhead::find(&boot::StatePaths::of(dir), &self.wal, &self.recovered)
+    }
+
     /// Returns the last entry that was purged.
     pub fn purged(&self) -> LogId {
         self.recovered.purged.unwrap_or_default()

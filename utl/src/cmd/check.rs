@@ -219,6 +219,13 @@ fn check_log(dir: &DataDir, report: &mut Report) -> Option<Log> {
         report.add_finding(message, false);
         return None;
     }
+    // A snapshot file that cannot be read gets its own finding.
+    if let (Some(identity), Ok(Some(snapshot))) = (dir.identity(), log.snapshot_ahead(dir))
+        && let Some(what) = snapshot.contradiction(identity.member_id)
+    {
+        report.add_finding(what, false);
+        return None;
+    }
     report.is_log_sound = true;
     Some(log)
 }

@@ -92,11 +92,17 @@ fn logs(events: &[Event]) -> Vec<SimulatedDisk> {
     found.into_values().collect()
 }
 
+fn adopt_snapshot(member: &Member, wal: &Wal, recovered: &Recovered) {
+    if let Some(snapshot) = SnapshotAhead::find(&member.paths(), wal, recovered).unwrap() {
+        snapshot.adopt(wal);
+    }
+}
+
 /// Starts copies of the member and of the log as a process does. Returns the resulting state.
 fn start(member: &Member, log: &SimulatedDisk) -> (LogId, Dump) {
     let member = member.copy();
     let (wal, recovered) = open_log(&log.copy());
-    adopt_snapshot(&member.paths(), &wal, &recovered).unwrap();
+    adopt_snapshot(&member, &wal, &recovered);
     let (store, _) = open(&member.paths(), wal.purged(), &Member::options()).unwrap();
     let applied = store.applied();
     // openraft does not start without this entry.
@@ -214,7 +220,7 @@ fn a_log_without_a_vote_adopts_no_snapshot() {
     let store = state_at(&mut member, SNAPSHOT.index);
     member.snapshot(&store);
     let (wal, recovered) = open_log(&SimulatedDisk::new());
-    adopt_snapshot(&member.paths(), &wal, &recovered).unwrap();
+    adopt_snapshot(&member, &wal, &recovered);
     assert_eq!(wal.last(), None);
     wal.close();
 }
@@ -228,7 +234,7 @@ fn a_damaged_snapshot_is_not_adopted() {
     let log = logs(&installation(4, 2)).remove(0);
     let (wal, recovered) = open_log(&log);
     let last = wal.last();
-    adopt_snapshot(&member.paths(), &wal, &recovered).unwrap();
+    adopt_snapshot(&member, &wal, &recovered);
     assert_eq!((wal.last(), last), (last, Some(entry(4, COMMITTED + 2))));
     wal.close();
 }
@@ -245,7 +251,7 @@ fn a_snapshot_does_not_replace_committed_entries() {
     vote(&wal);
     wal.close();
     let (wal, recovered) = open_log(&disk);
-    adopt_snapshot(&member.paths(), &wal, &recovered).unwrap();
+    adopt_snapshot(&member, &wal, &recovered);
     assert_eq!((wal.purged(), wal.last()), (None, Some(last)));
     wal.close();
 }
