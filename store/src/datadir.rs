@@ -32,7 +32,7 @@ use layout::{Layout, MEMBER};
 pub use builder::DataDirBuilder;
 pub use contents::Contents;
 pub use error::DataDirError;
-pub use layout::{member_folder, unused_name, wal_folder};
+pub use layout::{member_folder, pki_folder, unused_name, wal_folder};
 pub use owner::Owner;
 pub use replacement::{Reason, Replacement};
 

@@ -1,14 +1,19 @@
 //! Decides how a member starts, by what its data directory holds. `kvd config check` asks the same question.
 
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 use anyhow::ensure;
-use store::datadir::{Contents, DataDirError};
+use base::text;
+use store::datadir::{Contents, DataDirError, markers, pki_folder};
 
-use crate::config::Config;
+use crate::config::{ClusterState, Config};
+use crate::ops::join::check_never_started;
 use crate::remedy;
 use crate::stop::PermanentFailure;
 use crate::storage::mounts;
+
+/// Where `kvd init` and `kvd join` put the member of a machine.
+pub const SYSTEM_DATA_DIR: &str = "/var/lib/kvd";
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub enum Start {
@@ -29,6 +34,7 @@ impl Start {
         match Contents::of(&config.data_dir)? {
             Contents::Empty => {
                 check_certificates_exist(config)?;
+                check_settings_are_not_lost(config)?;
                 Ok(Self::First)
             }
             Contents::Member(_) => Ok(Self::Restart),
@@ -50,6 +56,69 @@ fn check_certificates_exist(config: &Config) -> anyhow::Result<()> {
         config.data_dir.display()
     );
     Ok(())
+}
+
+/// A new system on an old data disk starts the service without any settings.
+fn check_settings_are_not_lost(config: &Config) -> anyhow::Result<()> {
+    if config.join.pki_dir.is_some() || config.initial_cluster_state == ClusterState::Existing {
+        return Ok(());
+    }
+    let own = std::path::absolute(&config.data_dir)?;
+    check_never_started(&pki_folder(&own), &config.name)?;
+    let Some(found) = earlier_data_dir(config) else { return Ok(()) };
+
+    let option = format!("--data-dir {}", text::shell_word(&found));
+    let remedy = match markers::STARTED.exists(&found) {
+        true if found == Path::new(SYSTEM_DATA_DIR) => "run sudo kvd init".to_owned(),
+        true => format!("run kvd init --foreground {option}"),
+        false => format!("start it with its old settings, including {option}"),
+    };
+    Err(PermanentFailure(format!(
+        "a member has been set up in {}, but this start lacks its settings, and would create an empty \
+         cluster in {}; to bring that member back, {remedy}. For a new cluster, give --data-dir {}",
+        found.display(),
+        own.display(),
+        text::shell_word(&own)
+    ))
+    .into())
+}
+
+/// For a start without `--data-dir`, returns the directory that lost settings must have named.
+fn earlier_data_dir(config: &Config) -> Option<PathBuf> {
+    if config.data_dir != Path::new(&format!("{}.kvd", config.name)) {
+        return None;
+    }
+    let has_member = |dir: &PathBuf| match Contents::of(dir) {
+        Ok(
+            Contents::Member(_)
+            | Contents::Damaged(_)
+            | Contents::Interrupted(_)
+            | Contents::NewerFormat(_),
+        ) => true,
+        Ok(Contents::Empty | Contents::Unfinished(_) | Contents::Etcd(_)) | Err(_) => {
+            markers::STARTED.exists(dir)
+        }
+    };
+
+    // The service runs in its data directory, or in the one above it.
+    let working_dir = std::env::current_dir().ok()?;
+    let system_dir = Path::new(SYSTEM_DATA_DIR);
+    let is_service_dir = system_dir
+        .ancestors()
+        .take(2)
+        .any(|dir| dir.canonicalize().is_ok_and(|dir| dir == working_dir));
+    if !is_service_dir {
+        return has_member(&working_dir).then_some(working_dir);
+    }
+
+    let mut candidates = vec![system_dir.to_owned()];
+    // The lost settings may have had only a name. A member that has one may well run beside another.
+    if config.name == "default" {
+        let entries =
+            working_dir.read_dir().into_iter().flatten().flatten().map(|entry| entry.path());
+        candidates.extend(entries.filter(|dir| dir.extension().is_some_and(|it| it == "kvd")));
+    }
+    candidates.into_iter().find(has_member)
 }
 
 fn damage_error(config: &Config, why: DataDirError) -> anyhow::Error {

@@ -75,6 +75,11 @@ pub fn wal_folder(data_dir: &Path) -> PathBuf {
     member_folder(data_dir).join("wal")
 }
 
+/// Returns the folder in which the setup commands keep the certificates.
+pub fn pki_folder(data_dir: &Path) -> PathBuf {
+    data_dir.join("pki")
+}
+
 /// Determines the layout, also of a directory that has lost its `VERSION`.
 pub(super) fn find(path: &Path) -> Result<Layout, DataDirError> {
     let has = |name: &str| path.join(name).exists();

@@ -1,4 +1,4 @@
-//! `kvd join` on a machine that has the data of another cluster.
+//! `kvd join` on a machine that already has a member.
 
 use super::own_ca::shell;
 use super::*;
@@ -105,4 +105,40 @@ fn a_member_of_an_earlier_cluster_with_the_same_id_has_other_data() {
 
     let b = work_dir.set_up("b", "b", &b.address, &format!("{join} --yes"));
     a.wait_for_voters(&[&a, &b]);
+}
+
+#[test]
+#[ignore = "slow"]
+fn a_member_without_its_settings_returns_with_its_name_role_and_backups() {
+    let work_dir = WorkDir::new();
+    let a = work_dir.init("a", "");
+    let join = format!("join {} --token-file a.token", a.address);
+    fs::create_dir(work_dir.path().join("b-backups")).unwrap();
+    let mut old = work_dir.start("b", &format!("{join} --standby --backup-to b-backups"));
+    wait("the target is recorded", || {
+        text(&a.try_kvctl("backups -w json").stdout).contains("b-backups").then_some(())
+    });
+    a.kvctl("put key value");
+    wait("the standby has it", || {
+        old.kvctl("get key --consistency s").contains("value").then_some(())
+    });
+    old.kill();
+    fs::remove_file(old.data_dir.join("kvd.yaml")).unwrap();
+
+    let refusal = work_dir.refused_at("b", "b", &old.address, &join);
+    let (_, advice) = refusal.trim().split_once("run: kvd ").expect(&refusal);
+    let b = work_dir.spawn("b", "b", &old.address, advice);
+    a.kvctl("put key later");
+    wait("it follows again", || b.kvctl("get key --consistency s").contains("later").then_some(()));
+
+    let settings = fs::read_to_string(b.data_dir.join("kvd.yaml")).unwrap().replace('"', "");
+    for line in [
+        "name: b\n",
+        "standby: true",
+        "self-repair: true",
+        "auto-compaction-retention",
+        "/b-backups",
+    ] {
+        assert!(settings.contains(line), "{line} is not in {settings}");
+    }
 }

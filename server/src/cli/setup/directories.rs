@@ -9,7 +9,7 @@ use anyhow::{Context, anyhow, ensure};
 use base::{programs, text};
 use rustix::fs::{Access, access};
 use rustix::io::Errno;
-use store::datadir::member_folder;
+use store::datadir::{member_folder, pki_folder};
 
 use super::systemd::{self, run};
 
@@ -75,7 +75,7 @@ impl Directories<'_> {
             }
         }
         // With `--wal-dir`, `member/wal` is a link.
-        let own: [PathBuf; 3] = [self.data_dir.join("pki"), member.join("wal"), member];
+        let own: [PathBuf; 3] = [pki_folder(self.data_dir), member.join("wal"), member];
         for path in own.iter().filter_map(|path| path.canonicalize().ok()) {
             run(programs::command("chown").args(["-R", &owner]).arg(path))?;
         }

@@ -8,8 +8,9 @@ use anyhow::ensure;
 use store::datadir::{Contents, member_folder};
 
 use super::arguments::Arguments;
-use super::machine::{Machine, SYSTEM_DATA_DIR};
+use super::machine::Machine;
 use super::{confirm, print_line, quoted};
+use crate::process::start::SYSTEM_DATA_DIR;
 
 /// Data directories of kvd, and of etcd in kubeadm, k3s, RKE2 and k0s. The packages of Debian and Red Hat
 /// use a subdirectory of kubeadm's.

@@ -128,16 +128,11 @@ pub(super) fn new_cluster_token() -> String {
 
 /// Returns the steps for a member that does not find the others at their addresses in the member list.
 fn steps_without_quorum(machine: &Machine) -> String {
-    let sudo = if machine.is_system_wide { "sudo " } else { "" };
-    let options = match (machine.is_service, machine.is_system_wide) {
-        (true, _) => String::new(),
-        (false, true) => " --foreground".to_owned(),
-        (false, false) => format!(" --foreground --data-dir {}", quoted(&machine.data_dir)),
-    };
+    let init = machine.init_command();
     format!(
         "If the cluster has other members, and they have new addresses too, this one will not find a \
          leader. In that case, press Ctrl-C and run this on every machine, listing all the new addresses:\n\n  \
-         {sudo}kvd init{options} --peers ADDRESS,ADDRESS,ADDRESS\n\n\
+         {init} --peers ADDRESS,ADDRESS,ADDRESS\n\n\
          This needs no quorum, and loses no data (docs/operate/machines.md)."
     )
 }

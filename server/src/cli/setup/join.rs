@@ -275,6 +275,11 @@ async fn request_admission(
                 waiting.since = None;
             }
             Ok(JoinResponse::Refused(why)) => bail!("{member} refuses this machine: {why}"),
+            Ok(JoinResponse::AlreadyMember) if machine.has_lost_settings => bail!(
+                "this machine is a member of the cluster already, and only lacks its settings; to write \
+                 them and start it, run: {}",
+                machine.init_command()
+            ),
             Ok(JoinResponse::AlreadyMember) if machine.is_service => {
                 bail!(
                     "this machine is a member of the cluster already; start it with: systemctl start kvd"

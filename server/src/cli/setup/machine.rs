@@ -8,7 +8,7 @@ use std::path::{Path, PathBuf};
 
 use anyhow::{Context, bail, ensure};
 use base::{programs, text};
-use store::datadir::{Contents, DataDir};
+use store::datadir::{Contents, DataDir, pki_folder};
 
 use super::arguments::Arguments;
 use super::directories::Directories;
@@ -23,9 +23,9 @@ use crate::config::settings::Settings;
 use crate::config::{Config, merge_sources, options};
 use crate::net::listeners::BoundListeners;
 use crate::net::tls::pki::{self, Authority};
+use crate::process::start::SYSTEM_DATA_DIR;
 use crate::storage::mounts::{self, NotMounted};
 
-pub(super) const SYSTEM_DATA_DIR: &str = "/var/lib/kvd";
 /// Name of the config file in the data directory of a member that is not the machine's.
 pub(super) const CONFIG_FILE: &str = "kvd.yaml";
 /// Extension of the copy of a file that was written by hand.
@@ -45,6 +45,8 @@ pub(super) struct Machine {
     pub(super) name: String,
     /// The settings that the member has had. Empty if there are none.
     pub(super) previous: Settings,
+    /// True if those were lost, and `previous` has what the data tells about them.
+    pub(super) has_lost_settings: bool,
     pub(super) data: OwnData,
 }
 
@@ -117,6 +119,7 @@ impl Machine {
             is_configured_data,
             name,
             previous,
+            has_lost_settings: false,
             data,
         })
     }
@@ -129,8 +132,18 @@ impl Machine {
         mounts::check(&self.data_dir, wal_dir)
     }
 
+    /// Returns the `kvd init` that means this member.
+    pub(super) fn init_command(&self) -> String {
+        let sudo = if self.is_system_wide { "sudo " } else { "" };
+        let foreground = if self.is_service { "" } else { " --foreground" };
+        match self.is_system_wide && self.is_configured_data {
+            true => format!("{sudo}kvd init{foreground}"),
+            false => format!("{sudo}kvd init{foreground} --data-dir {}", quoted(&self.data_dir)),
+        }
+    }
+
     pub(super) fn pki_dir(&self) -> PathBuf {
-        self.data_dir.join("pki")
+        pki_folder(&self.data_dir)
     }
 
     pub(super) fn has_authority(&self) -> bool {

@@ -2,7 +2,7 @@
 //! command line, and the addresses and certificates.
 
 use std::net::Ipv4Addr;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 use anyhow::ensure;
 
@@ -133,14 +133,20 @@ fn take_over_certificates(arguments: &Arguments, settings: &mut Settings) -> any
          settings",
         own.origin
     );
-    // Clients may use any name of the old certificate.
-    let old = x509::certificates(Path::new(&own.text))?;
-    let names = x509::names(&old[0])?;
-    let hosts = names.hosts.into_iter().chain(names.addresses.iter().map(ToString::to_string));
-    set(settings, "certificate-hosts", hosts.collect::<Vec<_>>().join(","));
+    let certificate = PathBuf::from(&own.text);
+    keep_hosts(settings, &certificate)?;
     for name in ["peer-client-cert-file", "peer-client-key-file", "peer-cert-allowed-hostname"] {
         settings.remove_given(name);
     }
+    Ok(())
+}
+
+/// Keeps all names of an old certificate valid, because clients may use any of them.
+pub(super) fn keep_hosts(settings: &mut Settings, certificate: &Path) -> anyhow::Result<()> {
+    let old = x509::certificates(certificate)?;
+    let names = x509::names(&old[0])?;
+    let hosts = names.hosts.into_iter().chain(names.addresses.iter().map(ToString::to_string));
+    set(settings, "certificate-hosts", hosts.collect::<Vec<_>>().join(","));
     Ok(())
 }
 

@@ -12,6 +12,7 @@ mod help;
 mod init;
 mod join;
 mod kubeadm;
+mod lost_settings;
 mod machine;
 mod member_settings;
 mod old_member;
@@ -53,8 +54,9 @@ pub fn run(args: &[String]) -> anyhow::Result<()> {
     if let Some((backup, output)) = arguments.backup.as_ref().zip(arguments.output.as_ref()) {
         return restore::to_file(&arguments, backup, output);
     }
-    let machine = Machine::examine(&arguments)?;
+    let mut machine = Machine::examine(&arguments)?;
     machine.check_mounts(&arguments)?;
+    lost_settings::reconstruct(&arguments, &mut machine);
     match (arguments.command, &arguments.member, &arguments.backup) {
         (Command::Up, ..) => up::run(&arguments, machine),
         (Command::Recover, ..) => recover::run(&arguments, &machine),

@@ -93,7 +93,11 @@ impl Trace {
         self.members.iter().find(|member| Some(member.id) == self.member_id)
     }
 
-    pub(super) fn record<T: DeserializeOwned>(&self, key: &str) -> Option<T> {
+    pub(in crate::cli::setup) fn has_record(&self, key: &str) -> bool {
+        self.records.contains_key(key)
+    }
+
+    pub(in crate::cli::setup) fn record<T: DeserializeOwned>(&self, key: &str) -> Option<T> {
         serde_json::from_slice(self.records.get(key)?).ok()
     }
 
