@@ -8,14 +8,18 @@ use std::path::Path;
 use anyhow::Context as _;
 
 /// Writes a file so that it has its old or its new content after a power cut.
-pub fn replace_file(path: &Path, content: &str, mode: u32) -> anyhow::Result<()> {
+pub fn replace_file(
+    path: &Path,
+    content: &(impl AsRef<[u8]> + ?Sized),
+    mode: u32,
+) -> anyhow::Result<()> {
     let unfinished = path.with_added_extension("tmp");
     let write = || {
         // Its mode would stay.
         let _ = fs::remove_file(&unfinished);
         let mut file =
             fs::File::options().write(true).create_new(true).mode(mode).open(&unfinished)?;
-        file.write_all(content.as_bytes())?;
+        file.write_all(content.as_ref())?;
         file.sync_all()?;
         fs::rename(&unfinished, path)?;
         let dir = path.parent().filter(|dir| !dir.as_os_str().is_empty());

@@ -179,6 +179,11 @@ impl DataDir {
         }
     }
 
+    /// Fails if a start with this absolute `--wal-dir` would, because the log is somewhere else.
+    pub fn check_wal_dir(&self, wal_dir: &Path) -> Result<(), DataDirError> {
+        log_dir::is_placed(&self.wal(), wal_dir).map(drop)
+    }
+
     /// Removes an old log: a folder, or a link together with the segments behind it. Never touches the
     /// segments of the member's current log.
     pub fn remove_old_log(&self, old: &Path) -> Result<(), DataDirError> {

@@ -35,7 +35,15 @@ three_pis_join_after() {
 }
 
 one_pi_before() { new_machines 1; }
-one_pi_after() { until_true pi1 "kvctl doctor"; }
+one_pi_after() {
+  until_true pi1 "kvctl doctor"
+
+  # A kvd init that fails, before or after its restart, leaves the member as it was.
+  on pi1 'cp /etc/kvd/kvd.yaml before.yaml'
+  on pi1 '{ kvd init --wal-dir /mnt/wal 2>&1 || true; } | grep "to move it"'
+  on pi1 '{ kvd init --listen-metrics-urls http://10.0.0.99:2381 2>&1 || true; } | grep "with its old settings"'
+  on pi1 'cmp /etc/kvd/kvd.yaml before.yaml && kvctl put after failure'
+}
 
 monitoring_before() { status_page_before; wait_for_slow_members; }
 monitoring_after() { on pi1 "kvctl status" | grep '3 of 3 members'; }

@@ -76,8 +76,8 @@ pub enum DataDirError {
     )]
     MemberFolder { path: PathBuf },
     #[error(
-        "the log of this member is in {}, not in {}: to move it, run `mkdir -p {} && mv {}/* {}/ && \
-         rm -d {}`, or {}", log.display(), wanted.display(), text::shell_word(wanted),
+        "the log of this member is in {}, not in {}: to move it, stop the member and run `mkdir -p {} && \
+         mv {}/* {}/ && rm -d {}`, or {}", log.display(), wanted.display(), text::shell_word(wanted),
         text::shell_word(log), text::shell_word(wanted), text::shell_word(link),
         describe_log_option(log, *is_linked)
     )]

@@ -86,25 +86,8 @@ pub(super) fn relink(wal: &Path, folder: &Path) -> Result<(), DataDirError> {
 /// If the member has its log in another directory, or `wanted` has the log of another member.
 pub(super) fn link(wal: &Path, wanted: &Path, has_run: bool) -> Result<(), DataDirError> {
     let wanted = std::path::absolute(wanted).map_err(|error| io_error("find", wanted, error))?;
-    let target = fs::read_link(wal).ok();
-    if wal.exists() && is_same(wal, &wanted) {
+    if is_placed(wal, &wanted)? {
         return Ok(());
-    }
-    check(wal)?;
-    if target.as_ref().is_some_and(|target| is_folder_in(target, &wanted)) {
-        return Ok(());
-    }
-    let has_segments = !files(wal)?.is_empty();
-    if has_segments || target.is_some() {
-        let is_linked = target.is_some();
-        let log = target.unwrap_or_else(|| wal.to_owned());
-        let absolute = |path: &Path| std::path::absolute(path).unwrap_or_else(|_| path.to_owned());
-        let (link, log) = (absolute(wal), absolute(&log));
-        // The command in the first error would overwrite the files of another log.
-        return Err(match files(&wanted)?.is_empty() || files(&log)?.is_empty() {
-            true => DataDirError::LogElsewhere { link, log, wanted, is_linked },
-            false => DataDirError::TwoLogs { log, wanted },
-        });
     }
     if !has_run && !files(&wanted)?.is_empty() {
         return Err(DataDirError::ForeignLog { path: wanted });
@@ -119,6 +102,35 @@ pub(super) fn link(wal: &Path, wanted: &Path, has_run: bool) -> Result<(), DataD
     }
     symlink(&wanted, wal).map_err(|error| io_error("create", wal, error))?;
     layout::sync(wal.parent().unwrap_or(Path::new(".")))
+}
+
+/// True if the member's log is in `wanted`, and false if it has none.
+///
+/// # Errors
+/// If it has its log in another directory.
+pub(super) fn is_placed(wal: &Path, wanted: &Path) -> Result<bool, DataDirError> {
+    let wanted = wanted.to_owned();
+    let target = fs::read_link(wal).ok();
+    if wal.exists() && is_same(wal, &wanted) {
+        return Ok(true);
+    }
+    check(wal)?;
+    if target.as_ref().is_some_and(|target| is_folder_in(target, &wanted)) {
+        return Ok(true);
+    }
+    let has_segments = !files(wal)?.is_empty();
+    if has_segments || target.is_some() {
+        let is_linked = target.is_some();
+        let log = target.unwrap_or_else(|| wal.to_owned());
+        let absolute = |path: &Path| std::path::absolute(path).unwrap_or_else(|_| path.to_owned());
+        let (link, log) = (absolute(wal), absolute(&log));
+        // The command in the first error would overwrite the files of another log.
+        return Err(match files(&wanted)?.is_empty() || files(&log)?.is_empty() {
+            true => DataDirError::LogElsewhere { link, log, wanted, is_linked },
+            false => DataDirError::TwoLogs { log, wanted },
+        });
+    }
+    Ok(false)
 }
 
 /// Fails if `wal` is a link to a directory that does not exist.

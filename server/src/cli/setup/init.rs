@@ -10,10 +10,11 @@ use store::offline::repair::DamagedLog;
 
 use super::arguments::Arguments;
 use super::machine::Machine;
+use super::rollback::Rollback;
 use super::{TWO_MEMBERS, existing_data, instructions, member_settings, print_line, quoted};
 use crate::atomic_file::replace_file;
-use crate::config::Url;
 use crate::config::settings::Settings;
+use crate::config::{Config, Url};
 use crate::http::client_runtime::runtime;
 use crate::limits::{FIRST_TOKEN_TTL, FIRST_TOKEN_USES};
 use crate::net::peer_request::JOIN_TIMEOUT;
@@ -44,6 +45,7 @@ pub(super) fn run(arguments: &Arguments, machine: &Machine) -> anyhow::Result<()
     set_bootstrap_options(arguments, machine, has_authority, &mut settings)?;
     let config = member_settings::check(&settings)?;
     machine.check_can_start(&config)?;
+    check_wal_dir(machine, &config)?;
     if let Some(identity) = machine.data.identity()
         && machine.previous.given("pki-dir").is_none()
         && !has_peers
@@ -51,6 +53,7 @@ pub(super) fn run(arguments: &Arguments, machine: &Machine) -> anyhow::Result<()
         check_is_alone(machine, identity)?;
     }
 
+    let rollback = Rollback::prepare(machine)?;
     let authority = machine.authority(arguments)?;
     let has_moved = has_authority
         && machine.data.exists()
@@ -86,8 +89,23 @@ pub(super) fn run(arguments: &Arguments, machine: &Machine) -> anyhow::Result<()
     {
         print_line(&steps_without_quorum(machine));
     }
-    machine.write_settings(&settings)?;
-    machine.start(&format!("{summary}\n\n{}", instructions(machine, &config)))
+    let report = format!("{summary}\n\n{}", instructions(machine, &config));
+    let started = machine.write_settings(&settings).and_then(|()| machine.start(&report));
+    match (started, rollback) {
+        (Err(error), Some(rollback)) => Err(rollback.carry_out(&error)),
+        (started, _) => started,
+    }
+}
+
+/// This command does not move a log. A relative path may be meant for another working directory.
+fn check_wal_dir(machine: &Machine, config: &Config) -> anyhow::Result<()> {
+    if let Some(wal_dir) = &config.wal_dir
+        && wal_dir.is_absolute()
+        && machine.data.exists()
+    {
+        DataDir::open_unlocked(&machine.data_dir)?.check_wal_dir(wal_dir)?;
+    }
+    Ok(())
 }
 
 /// Sets the options of a first start: new ones for a new cluster, or else those that the member has had.

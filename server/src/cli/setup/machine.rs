@@ -257,7 +257,7 @@ impl Machine {
             let started =
                 systemctl(&["enable", "kvd"]).and_then(|_| systemctl(&["restart", "kvd"]));
             started.context(
-                "the member is set up, but does not start; see journalctl -u kvd for the reason",
+                "the member does not start with these settings; see journalctl -u kvd for the reason",
             )?;
             super::print_line(report);
             return Ok(());

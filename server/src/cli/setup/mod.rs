@@ -22,6 +22,7 @@ mod rebuild;
 mod recover;
 mod replay;
 mod restore;
+mod rollback;
 mod systemd;
 mod up;
 
