@@ -24,7 +24,9 @@ pub(super) fn reconstruct(arguments: &Arguments, machine: &mut Machine) {
     let has_settings = ["pki-dir", "advertise-client-urls"]
         .iter()
         .any(|name| machine.previous.given(name).is_some());
-    let was_set_up = machine.data.exists() && markers::STARTED.exists(&machine.data_dir);
+    let was_set_up = machine.data.exists()
+        && machine.has_authority()
+        && markers::STARTED.exists(&machine.data_dir);
     if !knows_where_settings_belong || has_settings || !was_set_up {
         return;
     }

@@ -170,6 +170,18 @@ impl Machine {
         Ok(given.unwrap_or(own))
     }
 
+    /// Keeps the present settings from founding an empty cluster, also if they were written by hand.
+    pub(super) fn record_earlier_start(&self) -> anyhow::Result<()> {
+        let dir = self.pki_dir();
+        let mark = pki::started_mark(&dir);
+        if mark.exists() {
+            return Ok(());
+        }
+        let created = fs::DirBuilder::new().recursive(true).mode(0o700).create(&dir);
+        created.with_context(|| format!("cannot create {}", dir.display()))?;
+        replace_file(&mark, "", 0o644)
+    }
+
     /// Lets the member start without data, because a cluster has admitted it.
     pub(super) fn forget_earlier_start(&self) {
         // Usually there is none.

@@ -84,6 +84,7 @@ pub(super) fn make_way(machine: &Machine, config: &Config, reason: Reason) -> an
     }
 
     let replacement = Replacement::begin(&machine.data_dir, wal_dir.as_deref(), reason)?;
+    machine.record_earlier_start()?;
     if let Some(aside) = replacement.commit(None)? {
         print_line(&format!(
             "The old member's data is in {}. kvd does not use it.",

@@ -95,8 +95,9 @@ pub fn check_never_started(pki_dir: &Path, name: &str) -> Result<(), PermanentFa
     let name = text::shell_word(name);
     Err(PermanentFailure(format!(
         "this member has run before, and its data is missing; run kvctl member replace {name} on \
-         another member, and the line that it prints on this machine. If there is no other member, \
-         restore a backup, or remove {} and run kvd init for a new, empty cluster",
+         another member, and the line that it prints on this machine. If kvd join was interrupted, repeat \
+         it. If there is no other member, restore a backup, or remove {} and run kvd init for a new, \
+         empty cluster",
         pki_dir.display()
     )))
 }
