@@ -10,7 +10,7 @@ mod up;
 use std::fs::{self, File};
 use std::io::Write as _;
 use std::path::{Path, PathBuf};
-use std::process::{Child, Command, Output, Stdio};
+use std::process::{Child, Command, ExitStatus, Output, Stdio};
 use std::time::{Duration, Instant};
 
 use harness::{Cluster, Target, WAIT_TIMEOUT, free_port, has_programs, workspace_binary};
@@ -78,10 +78,21 @@ impl WorkDir {
 
     /// Runs kvd with these arguments, as the member with the data in `dir`.
     pub(crate) fn spawn(&self, name: &'static str, dir: &str, address: &str, args: &str) -> Member {
+        let mut command = Command::new(Target::Kvd.binary().unwrap());
+        command.args(args.split(' ')).current_dir(self.0.path());
+        self.spawn_command(name, dir, address, command)
+    }
+
+    pub(crate) fn spawn_command(
+        &self,
+        name: &'static str,
+        dir: &str,
+        address: &str,
+        mut command: Command,
+    ) -> Member {
         let log = self.0.path().join(format!("{dir}.log"));
         let output = File::create(&log).unwrap();
-        let mut command = Command::new(Target::Kvd.binary().unwrap());
-        command.args(args.split(' ')).current_dir(self.0.path()).stdin(Stdio::null());
+        command.stdin(Stdio::null());
         let process = command.stdout(output.try_clone().unwrap()).stderr(output).spawn().unwrap();
         Member { name, address: address.into(), data_dir: self.0.path().join(dir), log, process }
     }
@@ -153,6 +164,16 @@ impl WorkDir {
 impl Member {
     pub(crate) fn output(&self) -> String {
         fs::read_to_string(&self.log).unwrap_or_default()
+    }
+
+    pub(crate) fn exit_status(&mut self) -> Option<ExitStatus> {
+        self.process.try_wait().unwrap()
+    }
+
+    /// Stops the member as an operator does.
+    pub(crate) fn stop(&mut self) {
+        kill_process(Pid::from_child(&self.process), Signal::TERM).unwrap();
+        wait("the member stops", || self.exit_status());
     }
 
     pub(crate) fn kill(&mut self) {

@@ -29,6 +29,7 @@ mod join;
 mod json_streams;
 mod kube;
 mod lease;
+mod life_cycle;
 mod long_keys;
 mod machine;
 mod members;

@@ -2,7 +2,7 @@
 
 use std::os::unix::fs::PermissionsExt as _;
 
-use harness::{Cluster, ClusterOptions, has_programs, workspace_binary};
+use harness::{Cluster, ClusterOptions, workspace_binary};
 
 use super::*;
 
@@ -44,40 +44,4 @@ fn the_data_is_replaced_in_place_without_syncing_other_disks() {
         assert_eq!(kvctl(&cluster, "get key --print-value-only"), value);
         assert_eq!(kvctl(&cluster, "member list").lines().count(), 1);
     }
-}
-
-#[test]
-#[ignore = "slow"]
-fn a_kill_at_any_rename_leaves_data_that_starts_and_can_be_recovered() {
-    if !has_programs(&["strace"]) {
-        return;
-    }
-    let mut cluster = Cluster::start(Target::Kvd, 1).unwrap();
-    kvctl(&cluster, "put key value");
-    let mut kills = 0;
-    for calls in ["?rename,?renameat", "renameat2"] {
-        for number in 1.. {
-            cluster.kill(0).unwrap();
-            let mut command = Command::new("strace");
-            command
-                .arg(format!("--trace={calls}"))
-                .arg(format!("--inject={calls}:signal=KILL:when={number}"));
-            command.arg(Target::Kvd.binary().unwrap()).args([
-                "recover",
-                "--yes",
-                "--foreground",
-                "--data-dir",
-            ]);
-            let output = command.arg(cluster.node(0).data_dir()).output().unwrap();
-
-            cluster.spawn(0).unwrap();
-            assert_eq!(kvctl(&cluster, "get key --print-value-only"), "value");
-            if output.status.success() {
-                break;
-            }
-            assert_eq!(output.status.code(), None, "{output:?}");
-            kills += 1;
-        }
-    }
-    assert!(kills >= 3, "{kills}");
 }

@@ -43,7 +43,7 @@ fn header(member: &Member) -> Value {
 }
 
 /// Flips a byte in the middle of a value of the WAL that consists of this letter.
-fn damage_wal(data_dir: &Path, letter: u8) {
+pub(crate) fn damage_wal(data_dir: &Path, letter: u8) {
     for file in fs::read_dir(data_dir.join("member/wal")).unwrap() {
         let path = file.unwrap().path();
         let mut bytes = fs::read(&path).unwrap();
