@@ -75,8 +75,11 @@ impl<'a> Api<'a> {
     }
 
     pub(super) async fn get(&mut self, at: &Address) -> Result<Object, String> {
-        let path = at.path();
-        self.send(Method::GET, &path, None, &["get", "--raw", &path]).await
+        self.get_path(&at.path()).await
+    }
+
+    pub(super) async fn get_path(&mut self, path: &str) -> Result<Object, String> {
+        self.send(Method::GET, path, None, &["get", "--raw", path]).await
     }
 
     /// Returns `None` if the object or its kind does not exist.

@@ -6,9 +6,9 @@ use kube::Object;
 use kube::requests::{self, field_managers};
 
 use super::api::{Address, Api};
-use super::failed;
 use super::kubectl::Kubectl;
 use super::show::name_of;
+use super::{cluster, failed};
 use crate::failure::Failure;
 use crate::operations::delete_confirmation::confirm;
 use crate::operations::kube::store::{Decoder, Source};
@@ -49,8 +49,9 @@ impl ApplyArgs {
         source: &mut Source,
         decoder: &Decoder,
     ) -> Result<Api<'_>, Failure> {
-        self.kubectl.check_cluster(source, decoder).await?;
-        Ok(Api::open(&self.kubectl).await)
+        let mut api = Api::open(&self.kubectl).await;
+        cluster::check(&mut api, source, decoder).await?;
+        Ok(api)
     }
 
     /// Fails unless the user agrees. `outcome` says what a refusal has left undone.

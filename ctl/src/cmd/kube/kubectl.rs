@@ -1,18 +1,12 @@
-//! Runs the user's kubectl, and checks that it reaches the right cluster.
+//! Runs the user's kubectl.
 
 use std::process::Stdio;
 
 use base::text::without_errno;
-use kube::{Detail, Object};
-use proto::etcdserverpb::RangeRequest;
+use kube::Object;
 use serde_json::Value;
 use tokio::io::AsyncWriteExt as _;
 use tokio::process::Command;
-
-use super::failed;
-use crate::failure::Failure;
-use crate::operations::kube::store::{Decoder, Source};
-use crate::session::CallKind;
 
 /// The program, and its first arguments.
 #[derive(Clone, Debug)]
@@ -79,41 +73,4 @@ impl Kubectl {
             Err(err.lines().last().unwrap_or("kubectl has failed").to_owned())
         }
     }
-
-    /// Fails unless kubectl reaches an API server that has its objects in this store. A copy that was restored
-    /// from a backup has the same UIDs, so the revisions are compared, too.
-    pub(super) async fn check_cluster(
-        &self,
-        source: &mut Source,
-        decoder: &Decoder,
-    ) -> Result<(), Failure> {
-        let stored = source.read(decoder.key("namespaces/kube-system"), None).await?.pop();
-        let stored = stored.map(|kv| decoder.require(&kv, Detail::Metadata)).transpose()?;
-        let before = revision(source, decoder).await?;
-        let path = "/api/v1/namespaces?fieldSelector=metadata.name=kube-system";
-        let list = self.run(&["get", "--raw", path], None).await.and_then(|it| parse_object(&it));
-        let list = list.map_err(|why| failed(format!("{why}. Nothing was changed")))?;
-        let revisions = before..=revision(source, decoder).await?;
-        let is_same = stored
-            .is_some_and(|it| it.text("/metadata/uid") == list.text("/items/0/metadata/uid"))
-            && list
-                .text("/metadata/resourceVersion")
-                .parse()
-                .is_ok_and(|it| revisions.contains(&it));
-        if is_same {
-            return Ok(());
-        }
-        Err(failed(
-            "kubectl talks to another cluster than the one in this store; choose the right one with KUBECONFIG or \
-             --kubectl 'kubectl --context NAME'. Nothing was changed",
-        ))
-    }
-}
-
-pub(super) async fn revision(source: &mut Source, decoder: &Decoder) -> Result<i64, Failure> {
-    let call = source.session().call(CallKind::Read, |to| {
-        let request = RangeRequest { key: decoder.key("").key, ..RangeRequest::default() };
-        async move { to.kv().range(request).await }
-    });
-    Ok(call.await?.header.unwrap_or_default().revision)
 }

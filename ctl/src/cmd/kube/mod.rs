@@ -4,6 +4,7 @@
 mod api;
 mod apply;
 mod changes;
+mod cluster;
 mod find;
 mod findings;
 mod get;

@@ -52,6 +52,8 @@ impl Proxy {
         let mut command = Command::new("sh");
         command.args(["-c", SUPERVISOR, "sh"]).arg(dir.path());
         command.args(kubectl).arg("proxy").arg(format!("--unix-socket={}", socket.display()));
+        // Behind a gateway such as Rancher, the path in the server's URL selects the cluster.
+        command.arg("--append-server-path");
         command.process_group(0).stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::null());
         let mut supervisor = command.spawn()?;
 

@@ -16,7 +16,7 @@ use super::find::Finder;
 use super::findings::{Findings, surroundings};
 use super::restore::restore;
 use super::selection::{Namespaces, Selection};
-use super::{failed, kubectl, show, waiting};
+use super::{cluster, failed, show, waiting};
 use crate::arguments::moment::{ABOUT_MOMENTS, When};
 use crate::failure::{Exit, Failure};
 use crate::operations::kube::store::{Decoder, Source, StorageArgs};
@@ -146,7 +146,7 @@ impl Undelete {
             print::kvctl_note(&format!("to repeat this, replace --last with --incident {id}"));
             Ok(Scope::Incident(id))
         } else if let Some(since) = self.since {
-            Ok(Scope::Period { since, horizon: kubectl::revision(source, decoder).await? })
+            Ok(Scope::Period { since, horizon: cluster::revision(source, decoder).await? })
         } else if self.selection.is_empty() {
             Err(Failure::bad_arguments(
                 "give --last, --incident NUMBER or --since 5m -A, or name one object, as in 'deployment web -n shop'",
@@ -180,7 +180,7 @@ impl Undelete {
         source: &mut Source,
         decoder: &Decoder,
     ) -> Result<Planned, Failure> {
-        let revision = kubectl::revision(source, decoder).await?;
+        let revision = cluster::revision(source, decoder).await?;
         let mut findings = self.find(scope, source, decoder).await?;
         let mut deleted = findings.decode(source, decoder).await?;
         if findings.is_outdated {
