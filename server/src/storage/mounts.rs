@@ -83,6 +83,14 @@ struct Mount<'a> {
     /// The directory of the device that appears at `point`.
     root: PathBuf,
     point: PathBuf,
+    /// The ID of the btrfs subvolume that contains `root`.
+    subvolume: Option<&'a str>,
+}
+
+/// A line of `/etc/fstab`.
+struct ExpectedMount {
+    point: PathBuf,
+    is_subvolume: bool,
 }
 
 impl MountTables<'_> {
@@ -96,9 +104,12 @@ impl MountTables<'_> {
 
         // A mount further down, such as the volume of a container, also hides the files below.
         let real_directory = follow_links(directory, LINKS_MAX);
-        let is_mounted = |expected: &Path| {
-            let expected = follow_links(expected, LINKS_MAX);
-            let mut disks = mounts.iter().filter(|mount| !mount.is_bound_to_itself(&mounts));
+        let is_mounted = |line: &ExpectedMount| {
+            let expected = follow_links(&line.point, LINKS_MAX);
+            let mut disks = mounts.iter().filter(|mount| {
+                !mount.is_bound_to_itself(&mounts)
+                    || line.is_subvolume && mount.enters_subvolume(&mounts)
+            });
             disks.any(|disk| {
                 disk.point == expected
                     || disk.point.starts_with(&expected) && real_directory.starts_with(&disk.point)
@@ -106,24 +117,26 @@ impl MountTables<'_> {
         };
 
         // Other mount points are not touched, because that of a network share may hang.
-        let expected = self.fstab.lines().filter_map(|line| self.expected_mount_point(line));
-        expected.filter(|point| directory.starts_with(point)).find(|point| !is_mounted(point))
+        let mut expected = self.fstab.lines().filter_map(|line| self.expected_mount(line));
+        let missing = expected.find(|line| directory.starts_with(&line.point) && !is_mounted(line));
+        missing.map(|line| line.point)
     }
 
-    /// Returns the mount point in a line of `/etc/fstab`, if the system mounts it at boot.
-    fn expected_mount_point(&self, line: &str) -> Option<PathBuf> {
+    /// Parses a line of `/etc/fstab`, if the system mounts it at boot.
+    fn expected_mount(&self, line: &str) -> Option<ExpectedMount> {
         let mut fields = line.split_whitespace();
         let source = fields.next().filter(|source| !source.starts_with('#'))?;
         let point = unescape(fields.next()?);
         let kind = fields.next().unwrap_or_default();
         let mut options = fields.next().unwrap_or_default().split(',');
 
+        let is_subvolume = kind == "btrfs" || options.clone().any(|it| it.starts_with("subvol"));
         let is_device = DEVICE_PREFIXES.iter().any(|prefix| source.starts_with(prefix));
         let is_skipped = ["swap", "ignore"].contains(&kind)
             || options.any(|option| option == "noauto")
             || is_device && self.is_container;
         let changes_no_files = point == Path::new("/") || point == unescape(source);
-        (!is_skipped && !changes_no_files).then_some(point)
+        (!is_skipped && !changes_no_files).then_some(ExpectedMount { point, is_subvolume })
     }
 }
 
@@ -136,14 +149,26 @@ impl<'a> Mount<'a> {
             device: fields.next()?,
             root: unescape(fields.next()?),
             point: unescape(fields.next()?),
+            subvolume: fields
+                .flat_map(|it| it.split(','))
+                .find_map(|it| it.strip_prefix("subvolid=")),
         })
+    }
+
+    fn parent<'m>(&self, all: &'m [Self]) -> Option<&'m Self> {
+        all.iter().find(|mount| mount.id == self.parent_id && mount.id != self.id)
+    }
+
+    /// True if the mount shows another subvolume than its parent. A nested one, such as `@/var` in `@`,
+    /// is bound to itself when it is properly mounted.
+    fn enters_subvolume(&self, all: &[Self]) -> bool {
+        self.parent(all).is_some_and(|parent| parent.subvolume != self.subvolume)
     }
 
     /// True if the mount shows the very files that it covers. systemd makes such mounts for the
     /// `ReadWritePaths=` and `StateDirectory=` of a service.
-    fn is_bound_to_itself(&self, all: &[Mount<'_>]) -> bool {
-        let parent = all.iter().find(|mount| mount.id == self.parent_id && mount.id != self.id);
-        parent.is_some_and(|parent| {
+    fn is_bound_to_itself(&self, all: &[Self]) -> bool {
+        self.parent(all).is_some_and(|parent| {
             let covered = self.point.strip_prefix(&parent.point).map(|it| parent.root.join(it));
             parent.device == self.device && covered.is_ok_and(|covered| covered == self.root)
         })
@@ -215,6 +240,29 @@ mod tests {
         assert!(!is_refused(SSD_LINE, CARD, true), "a container with the table of its image");
         assert!(!is_refused(SSD_LINE, "2 1 0:5 / /proc rw", false), "a chroot");
         assert!(!is_refused(SSD_LINE, "", false), "no /proc");
+    }
+
+    #[test]
+    fn a_nested_subvolume_counts_as_mounted() {
+        let root = "1 0 0:30 /@ / rw - btrfs /dev/sda2 rw,subvolid=256,subvol=/@\n";
+        let nested = "2 1 0:30 /@/ssd /ssd rw - btrfs /dev/sda2 rw,subvolid=257,subvol=/@/ssd";
+        let folder = "2 1 0:30 /@/ssd /ssd rw - btrfs /dev/sda2 rw,subvolid=256,subvol=/@";
+
+        for spelling in [
+            "btrfs subvol=/@/ssd",
+            "btrfs noatime,subvol=@/ssd",
+            "btrfs subvolid=257",
+            "btrfs defaults",
+            "auto subvol=@/ssd",
+        ] {
+            let fstab = format!("UUID=1 /ssd {spelling}");
+            assert!(!is_refused(&fstab, &format!("{root}{nested}"), false), "{spelling}");
+            assert!(is_refused(&fstab, &format!("{root}{folder}"), false), "{spelling}");
+        }
+        assert!(
+            is_refused(SSD_LINE, &format!("{root}{nested}"), false),
+            "another disk is expected"
+        );
     }
 
     #[test]
