@@ -20,31 +20,43 @@ const LINKS_MAX: u32 = 40;
      remove its line from /etc/fstab if it is gone for good", mount_point.display(), directory.display()
 )]
 pub struct NotMounted {
-    mount_point: PathBuf,
+    pub mount_point: PathBuf,
     directory: PathBuf,
+}
+
+/// Which disks of `/etc/fstab` must be there.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub enum Expect {
+    MountedAtBoot,
+    /// Also those that are mounted by hand, such as a USB stick with `noauto`.
+    All,
 }
 
 /// Checks the disks of the data directory and of the WAL. Neither directory has to exist.
 pub fn check(data_dir: &Path, wal_dir: Option<&Path>) -> Result<(), NotMounted> {
+    // The link leads to the WAL even if --wal-dir is no longer given.
+    let wal_link = store::datadir::wal_folder(data_dir);
+    let mut directories = [data_dir, &wal_link].into_iter().chain(wal_dir);
+    directories.try_for_each(|directory| check_directory(directory, Expect::MountedAtBoot))
+}
+
+/// Checks the disks above a directory, which does not have to exist.
+pub fn check_directory(directory: &Path, expect: Expect) -> Result<(), NotMounted> {
+    let Ok(absolute) = std::path::absolute(directory) else { return Ok(()) };
     let Ok(fstab) = fs::read("/etc/fstab") else { return Ok(()) };
     let mountinfo = fs::read("/proc/self/mountinfo").unwrap_or_default();
     let tables = MountTables {
         fstab: &String::from_utf8_lossy(&fstab),
         mountinfo: &String::from_utf8_lossy(&mountinfo),
         is_container: Path::new(CONTAINER_MARK).exists(),
+        expect,
     };
 
-    // The link leads to the WAL even if --wal-dir is no longer given.
-    let wal_link = data_dir.join("member/wal");
-    for directory in [data_dir, &wal_link].into_iter().chain(wal_dir) {
-        let Ok(absolute) = std::path::absolute(directory) else { continue };
-        let directory = follow_links(&absolute, LINKS_MAX);
-        let missing = tables.missing_mount(&absolute).or_else(|| tables.missing_mount(&directory));
-        if let Some(mount_point) = missing {
-            return Err(NotMounted { mount_point, directory });
-        }
+    let directory = follow_links(&absolute, LINKS_MAX);
+    match tables.missing_mount(&absolute).or_else(|| tables.missing_mount(&directory)) {
+        Some(mount_point) => Err(NotMounted { mount_point, directory }),
+        None => Ok(()),
     }
-    Ok(())
 }
 
 /// True if something is mounted at this very folder. False for a link to a mount point.
@@ -73,6 +85,7 @@ struct MountTables<'a> {
     fstab: &'a str,
     mountinfo: &'a str,
     is_container: bool,
+    expect: Expect,
 }
 
 /// A line of `/proc/self/mountinfo`.
@@ -122,7 +135,7 @@ impl MountTables<'_> {
         missing.map(|line| line.point)
     }
 
-    /// Parses a line of `/etc/fstab`, if the system mounts it at boot.
+    /// Parses a line of `/etc/fstab`, if its disk must be there.
     fn expected_mount(&self, line: &str) -> Option<ExpectedMount> {
         let mut fields = line.split_whitespace();
         let source = fields.next().filter(|source| !source.starts_with('#'))?;
@@ -132,9 +145,9 @@ impl MountTables<'_> {
 
         let is_subvolume = kind == "btrfs" || options.clone().any(|it| it.starts_with("subvol"));
         let is_device = DEVICE_PREFIXES.iter().any(|prefix| source.starts_with(prefix));
-        let is_skipped = ["swap", "ignore"].contains(&kind)
-            || options.any(|option| option == "noauto")
-            || is_device && self.is_container;
+        let is_manual = options.any(|option| option == "noauto") || is_device && self.is_container;
+        let is_skipped =
+            ["swap", "ignore"].contains(&kind) || is_manual && self.expect == Expect::MountedAtBoot;
         let changes_no_files = point == Path::new("/") || point == unescape(source);
         (!is_skipped && !changes_no_files).then_some(ExpectedMount { point, is_subvolume })
     }
@@ -191,7 +204,7 @@ mod tests {
     const BIND_LINE: &str = "/srv/data /ssd none bind 0 0";
 
     fn is_refused(fstab: &str, mountinfo: &str, is_container: bool) -> bool {
-        let tables = MountTables { fstab, mountinfo, is_container };
+        let tables = MountTables { fstab, mountinfo, is_container, expect: Expect::MountedAtBoot };
         tables.missing_mount(Path::new("/ssd/my data")).is_some()
     }
 
@@ -263,6 +276,15 @@ mod tests {
             is_refused(SSD_LINE, &format!("{root}{nested}"), false),
             "another disk is expected"
         );
+    }
+
+    #[test]
+    fn disks_that_are_mounted_by_hand_can_be_expected_too() {
+        for fstab in ["/dev/sda1 /ssd vfat user,noauto", SSD_LINE, BIND_LINE] {
+            let tables =
+                MountTables { fstab, mountinfo: CARD, is_container: true, expect: Expect::All };
+            assert_eq!(tables.missing_mount(Path::new("/ssd/kvd")), Some("/ssd".into()), "{fstab}");
+        }
     }
 
     #[test]

@@ -45,8 +45,7 @@ impl Directory {
     /// # Errors
     /// If the disk is not mounted.
     pub fn mount_point(&self, last_mount_point: Option<&Path>) -> anyhow::Result<PathBuf> {
-        let fstab = fs::read_to_string("/etc/fstab").unwrap_or_default();
-        mounts::check(&self.path, last_mount_point, &fstab)
+        mounts::check(&self.path, last_mount_point)
     }
 
     /// Removes what a crash has left, and checks that there is room for a backup of this size.
