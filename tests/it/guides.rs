@@ -39,6 +39,7 @@ guides!(
     from_etcd "from-etcd#Migrate to a cluster with TLS",
     own_ca "from-etcd#A cluster that already runs kvd",
     choose_card "sizing#Test the SD card",
+    dead_disk "disks#A disk that is gone for good",
     one_by_hand "setup-by-hand#One member",
     other_machines "setup-by-hand#One member with a certificate",
     one_to_three "machines#Grow from one Pi to three",
@@ -424,8 +425,17 @@ fn script_of(steps: &[Step], tag: &str) -> String {
     script
 }
 
-const SCENARIO_FILES: [&str; 8] =
-    ["setup", "join", "recovery", "switch", "kubernetes", "kubeadm", "installers", "containers"];
+const SCENARIO_FILES: [&str; 9] = [
+    "setup",
+    "join",
+    "recovery",
+    "disks",
+    "switch",
+    "kubernetes",
+    "kubeadm",
+    "installers",
+    "containers",
+];
 
 const NAMESPACES: [&str; 7] =
     ["--mount", "--net", "--uts", "--pid", "--fork", "--kill-child", "--mount-proc"];

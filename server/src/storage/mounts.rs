@@ -16,8 +16,12 @@ const LINKS_MAX: u32 = 40;
 
 #[derive(Debug, thiserror::Error)]
 #[error(
-    "no disk is mounted at {}, where /etc/fstab expects the one that holds {}; connect and mount it, or \
-     remove its line from /etc/fstab if it is gone for good", mount_point.display(), directory.display()
+    "no disk is mounted at {point}, where /etc/fstab expects the one that holds {dir}; connect and mount it. \
+     Any files that are in {dir} now may be an outdated copy, so if the disk is gone for good, stop the \
+     member (systemctl stop kvd) and move them away before you remove the line from /etc/fstab. Then \
+     replace the member, or restore a backup (docs/reference/disks.md)",
+    point = mount_point.display(),
+    dir = directory.display()
 )]
 pub struct NotMounted {
     pub mount_point: PathBuf,
