@@ -1,14 +1,11 @@
 //! Fetches a page from the peer port of another member.
 
-use std::future::poll_fn;
-use std::pin::Pin;
 use std::time::Duration;
 
-use anyhow::{Context, ensure};
+use anyhow::Context;
+use client::transport::HttpConnection;
+use http::Response;
 use http::header::HOST;
-use http::{Request, Response};
-use hyper::body::Body as _;
-use hyper_util::rt::TokioIo;
 
 use crate::config::Url;
 use crate::net::tls::Connector;
@@ -37,21 +34,10 @@ pub async fn fetch_with_body(
     body: String,
 ) -> anyhow::Result<Response<Vec<u8>>> {
     let stream = connector.connect(from).await?;
-    let (mut connection, driver) =
-        hyper::client::conn::http1::handshake(TokioIo::new(stream)).await?;
-    tokio::spawn(driver);
+    let mut connection = HttpConnection::open(stream, PAGE_BYTES_MAX).await?;
     let host = match from.socket_path() {
         Some(_) => "localhost",
         None => from.as_str().split_once("://").context("a URL has a scheme")?.1,
     };
-    let request: Request<String> = request.header(HOST, host).body(body)?;
-    let (head, mut body) = connection.send_request(request).await?.into_parts();
-    let mut bytes = Vec::new();
-    while let Some(frame) = poll_fn(|context| Pin::new(&mut body).poll_frame(context)).await {
-        if let Ok(data) = frame?.into_data() {
-            bytes.extend_from_slice(&data);
-            ensure!(bytes.len() <= PAGE_BYTES_MAX, "its response is too long");
-        }
-    }
-    Ok(Response::from_parts(head, bytes))
+    Ok(connection.send(request.header(HOST, host).body(body)?).await?)
 }

@@ -4,18 +4,14 @@
 //! never outlive kvctl.
 
 use std::fs::Permissions;
-use std::future::poll_fn;
 use std::os::unix::fs::PermissionsExt as _;
 use std::path::{Path, PathBuf};
-use std::pin::Pin;
 use std::process::Stdio;
 use std::time::Duration;
 
+use client::transport::HttpConnection;
 use http::header::{CONTENT_TYPE, HOST};
 use http::{Method, Request, StatusCode};
-use hyper::body::Body as _;
-use hyper::client::conn::http1::{self, SendRequest};
-use hyper_util::rt::TokioIo;
 use serde_json::Value;
 use tempfile::TempDir;
 use tokio::io::AsyncReadExt as _;
@@ -32,11 +28,13 @@ const START_TIMEOUT: Duration = Duration::from_secs(30);
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(90);
 /// Times that a request is repeated, a second apart, while the API server is too busy for it.
 const RETRIES_MAX: usize = 10;
+/// A response has one object, and the API server accepts none of more than 3 MiB.
+const RESPONSE_BYTES_MAX: usize = 64 << 20;
 
 type Error = Box<dyn std::error::Error>;
 
 pub(super) struct Proxy {
-    connection: SendRequest<String>,
+    connection: HttpConnection,
     socket: PathBuf,
     _supervisor: Child,
     _dir: TempDir,
@@ -101,7 +99,7 @@ impl Proxy {
         body: Option<&Value>,
     ) -> Result<(StatusCode, String), Error> {
         // A request that timed out has closed the connection.
-        if self.connection.ready().await.is_err() {
+        if !self.connection.is_reusable().await {
             self.connection = connect(&self.socket).await?;
         }
 
@@ -116,22 +114,14 @@ impl Proxy {
             .header(HOST, "localhost")
             .header(CONTENT_TYPE, media_type)
             .body(body.map(Value::to_string).unwrap_or_default())?;
-        let (head, mut incoming) = self.connection.send_request(request).await?.into_parts();
-
-        let mut bytes = Vec::new();
-        while let Some(frame) = poll_fn(|context| Pin::new(&mut incoming).poll_frame(context)).await
-        {
-            bytes.extend_from_slice(&frame?.into_data().unwrap_or_default());
-        }
-        Ok((head.status, String::from_utf8(bytes)?))
+        let response = self.connection.send(request).await?;
+        Ok((response.status(), String::from_utf8(response.into_body())?))
     }
 }
 
-async fn connect(socket: &Path) -> Result<SendRequest<String>, Error> {
+async fn connect(socket: &Path) -> Result<HttpConnection, Error> {
     let stream = UnixStream::connect(socket).await?;
-    let (sender, connection) = http1::handshake(TokioIo::new(stream)).await?;
-    tokio::spawn(connection);
-    Ok(sender)
+    Ok(HttpConnection::open(stream, RESPONSE_BYTES_MAX).await?)
 }
 
 fn refusal(status: StatusCode, body: &str) -> String {

@@ -3,6 +3,7 @@
 
 mod address;
 mod channel;
+mod http1;
 mod page;
 mod proxy;
 mod tls;
@@ -17,6 +18,7 @@ use channel::{EndpointConnector, TlsErrors};
 
 pub use address::{Address, scheme, split_login};
 pub use channel::Channel;
+pub use http1::HttpConnection;
 pub use page::{Page, PageConnection, connect_for_page, page};
 pub use proxy::{connect, use_proxy_of_environment};
 pub use tls::{Certificate, PossibleCause, TlsOptions, certificates_in, possible_cause, remedy};

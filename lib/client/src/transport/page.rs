@@ -1,17 +1,15 @@
 //! Fetches what a server provides beside gRPC: a page, the time of its clock, its certificate.
 
-use std::future::poll_fn;
-use std::pin::Pin;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use hyper::Request;
-use hyper::body::{Body as _, Incoming};
-use hyper::client::conn::http1;
 use hyper::header::{DATE, HOST};
 
 use crate::transport::address::{ParsedEndpoint, parse_endpoint};
 use crate::transport::channel::{EndpointConnector, OpenedStream, TlsErrors};
-use crate::transport::{Certificate, TlsOptions, UnusableEndpoint, root_cause, tls};
+use crate::transport::{
+    Certificate, HttpConnection, TlsOptions, UnusableEndpoint, root_cause, tls,
+};
 
 /// Maximum size of a page, much larger than any page of a member.
 const PAGE_BYTES_MAX: usize = 16 << 20;
@@ -78,33 +76,18 @@ impl PageConnection {
     /// # Errors
     /// The reason why there is none.
     pub async fn get(self, path: &str) -> Result<Page, String> {
-        let to_reason = |error: hyper::Error| root_cause(&error);
-        let (mut requests, connection) =
-            http1::handshake(self.opened.stream).await.map_err(to_reason)?;
-        // The request below returns the error of the connection.
-        tokio::spawn(async move { drop(connection.await) });
+        let to_reason = |error: std::io::Error| root_cause(&error);
+        let stream = self.opened.stream.into_inner();
+        let mut connection =
+            HttpConnection::open(stream, PAGE_BYTES_MAX).await.map_err(to_reason)?;
         let request = Request::get(path).header(HOST, self.name).body(String::new());
         let request = request.map_err(|error| error.to_string())?;
-        let answer = requests.send_request(request).await.map_err(to_reason)?;
+        let answer = connection.send(request).await.map_err(to_reason)?;
         let date = answer.headers().get(DATE).and_then(|date| seconds_of(date.to_str().ok()?));
         let status = answer.status().as_u16();
-        let text = read(answer.into_body()).await?;
+        let text = String::from_utf8_lossy(answer.body()).into_owned();
         Ok(Page { status, date, text })
     }
-}
-
-async fn read(mut body: Incoming) -> Result<String, String> {
-    let mut bytes = Vec::new();
-    while let Some(frame) = poll_fn(|cx| Pin::new(&mut body).poll_frame(cx)).await {
-        let frame = frame.map_err(|error| root_cause(&error))?;
-        if let Some(data) = frame.data_ref() {
-            bytes.extend_from_slice(data);
-        }
-        if bytes.len() > PAGE_BYTES_MAX {
-            return Err("the page is too large".to_owned());
-        }
-    }
-    Ok(String::from_utf8_lossy(&bytes).into_owned())
 }
 
 /// Parses a date of an HTTP header.
