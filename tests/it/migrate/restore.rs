@@ -2,6 +2,7 @@
 
 use harness::{ClusterOptions, Target};
 
+use super::takeover_of_several::{keys, wait_log};
 use super::*;
 
 /// Default of `--bump-revision`.
@@ -155,4 +156,37 @@ async fn a_bumped_revision_gives_the_same_history_as_in_etcd() {
         found.push(MigratedData::of(&mut client, last + 1001).await);
     }
     assert_eq!(found[0], found[1]);
+}
+
+/// etcd's tool leaves etcd's files, and a takeover needs all members.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_majority_that_etcdutl_has_restored_is_sent_to_kvutl() {
+    let Some(etcdutl) = etcdutl() else { return };
+    let dir = tempfile::tempdir().unwrap();
+    let file = dir.path().join("saved.db");
+    saved(&file).await;
+    let options = ClusterOptions { links: false, ..ClusterOptions::new(Target::Kvd, 3) };
+    let mut cluster = Cluster::prepare(options).unwrap();
+    let restore_two = |cluster: &mut Cluster, program: &Path| {
+        for member in [0, 1] {
+            let node = cluster.node(member);
+            let mut command = Command::new(program);
+            command.args(["snapshot", "restore"]).arg(&file).arg("--data-dir").arg(node.data_dir());
+            command.args(["--name", &node.options().name]);
+            command.args(["--initial-cluster", node.options().initial_cluster.as_ref().unwrap()]);
+            command.args(["--initial-advertise-peer-urls", &node.peer_url()]);
+            assert!(command.output().unwrap().status.success());
+            cluster.spawn(member).unwrap();
+        }
+    };
+
+    restore_two(&mut cluster, &etcdutl);
+    for member in [0, 1] {
+        wait_log(&cluster, member, "`kvutl snapshot restore` and the same flags").await;
+        cluster.kill(member).unwrap();
+        std::fs::remove_dir_all(cluster.node(member).data_dir()).unwrap();
+    }
+
+    restore_two(&mut cluster, &workspace_binary("kvutl").unwrap());
+    assert!(keys(&cluster, 1).await.values().any(|key| key == "leased"));
 }

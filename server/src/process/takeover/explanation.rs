@@ -10,7 +10,9 @@ const JUST_WAIT: &str = "no action is needed";
 
 const SWITCH_THE_OTHERS: &str = "start kvd there on etcd's data directory. Until a member logs that the \
     data was taken over, you can also go back to etcd. If a member or its data is lost for good, start etcd \
-    again on the others, remove it with `etcdctl member remove`, and then switch again";
+    again on the others, remove it with `etcdctl member remove`, and then switch again. If you have just \
+    restored a snapshot with etcd's tools, stop kvd, move the restored directories away, and repeat the \
+    restore with `kvutl snapshot restore` and the same flags: a majority can then start without the rest";
 
 const GO_BACK: &str = "nothing has been changed, so start etcd again on all members";
 
