@@ -47,6 +47,7 @@ fn parse(s: &Settings) -> Result<Config, Error> {
         initial_cluster_origin: initial_cluster_origin(s, &discovery),
         name,
         wal_dir: Some(s.text("wal-dir")).filter(|text| !text.is_empty()).map(PathBuf::from),
+        etcd_directories: s.etcd_directories.clone(),
         listen_client_urls: urls(s, "listen-client-urls")?,
         advertise_client_urls: advertise_client_urls(s)?,
         listen_peer_urls: urls(s, "listen-peer-urls")?,

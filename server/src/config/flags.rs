@@ -29,9 +29,8 @@ impl Flag {
         Origin::Flag(self.typed.clone())
     }
 
-    pub fn apply(self, settings: &mut Settings) {
-        let origin = self.origin();
-        settings.set(self.option, self.value, origin);
+    pub fn apply(&self, settings: &mut Settings) {
+        settings.set(self.option, self.value.clone(), self.origin());
     }
 }
 

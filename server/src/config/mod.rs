@@ -29,6 +29,7 @@ mod completion;
 pub mod discovery;
 mod environment;
 mod error;
+mod etcd_directories;
 mod file;
 pub(crate) mod flags;
 mod gates;
@@ -66,6 +67,7 @@ pub use auth_token::TokenKind;
 pub use backup::{BackupConfig, BackupsKept, Location, Recipients, S3Options};
 pub use discovery::Discovery;
 pub use error::Error;
+pub use etcd_directories::EtcdDirectories;
 pub use history::HistoryConfig;
 pub use join::JoinConfig;
 pub use log::{LogConfig, LogFormat, LogLevel, LogOutput, LogRotation};
@@ -85,6 +87,8 @@ pub struct Config {
     pub data_dir: PathBuf,
     /// Directory of the log; None: in the data directory, or where the log is since an earlier start.
     pub wal_dir: Option<PathBuf>,
+    /// None if the settings come from no command line, variables or file.
+    pub etcd_directories: Option<EtcdDirectories>,
 
     pub listen_client_urls: Vec<Url>,
     pub advertise_client_urls: Vec<Url>,
@@ -375,9 +379,13 @@ pub fn merge_sources(
         None => environment::lookup(variables, option)
             .map(|(value, name)| (value, Origin::Variable(name.into()))),
     };
+    let mut file_text = String::new();
     if let Some((path, origin)) = file.filter(|(path, _)| !path.is_empty()) {
         match read(path) {
-            Ok(text) => file::apply(path, &text, &mut settings),
+            Ok(text) => {
+                file::apply(path, &text, &mut settings);
+                file_text = text;
+            }
             Err(error) if error.kind() == ErrorKind::InvalidData => {
                 let why = format!("cannot be read: {error}");
                 let remedy = "save the file as UTF-8";
@@ -391,9 +399,10 @@ pub fn merge_sources(
         }
     }
     environment::apply(variables, &mut settings);
-    for flag in flags {
+    for flag in &flags {
         flag.apply(&mut settings);
     }
+    settings.etcd_directories = Some(EtcdDirectories::new(&file_text, &settings, flags, variables));
     settings
 }
 

@@ -7,7 +7,7 @@ use base::text::{parse_integer, parse_size};
 
 use super::options::{self, Kind, OptionSpec, State};
 use super::origin::Origin;
-use super::{Error, InitialMember, gates, value};
+use super::{Error, EtcdDirectories, InitialMember, gates, value};
 use crate::limits;
 
 /// A request of this size, with the entries before it, fits into a message to a peer.
@@ -34,6 +34,7 @@ pub struct Settings {
     pub problems: Vec<Error>,
     pub warnings: Vec<String>,
     pub notes: Vec<String>,
+    pub(super) etcd_directories: Option<EtcdDirectories>,
 }
 
 impl Settings {

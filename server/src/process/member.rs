@@ -67,13 +67,8 @@ fn replacement_instructions(config: &Config, stored_identity: Option<Identity>) 
     )
 }
 
-/// Warning for a new member about data that it was probably meant to use.
-pub fn unused_data(config: &Config) -> Option<String> {
-    unused_etcd_data(config).or_else(|| unused_default_dir(config))
-}
-
 /// Warning if a member without `--data-dir` has run in what is the data directory of this one.
-fn unused_default_dir(config: &Config) -> Option<String> {
+pub fn unused_data(config: &Config) -> Option<String> {
     let has_data = |path: &PathBuf| {
         path.extension().is_some_and(|extension| extension == "kvd")
             && matches!(Contents::of(path), Ok(Contents::Member(_)))
@@ -85,21 +80,6 @@ fn unused_default_dir(config: &Config) -> Option<String> {
         "{found} contains the data of a member, which this new member does not use; to use it, give \
          --data-dir={found}"
     ))
-}
-
-/// Warning if etcd's data is in etcd's default directory, and this member starts without it in its
-/// own default directory.
-fn unused_etcd_data(config: &Config) -> Option<String> {
-    let (etcd, own) = (format!("{}.etcd", config.name), format!("{}.kvd", config.name));
-    let is_there = config.data_dir == Path::new(&own)
-        && matches!(Contents::of(Path::new(&etcd)), Ok(Contents::Etcd(_)));
-    is_there.then(|| {
-        let etcd = text::shell_word(etcd);
-        format!(
-            "{etcd} contains etcd's data, which this new member does not use; to take it over, \
-             stop kvd and start it with --data-dir={etcd}"
-        )
-    })
 }
 
 fn has_log(folder: &Path) -> std::io::Result<bool> {

@@ -6,6 +6,7 @@
 //! | `start.rs` | decides by the data directory how the member starts, or that it must not |
 //! | `member.rs` | opens the data directory, or creates it |
 //! | `takeover` | converts the data of etcd in the data directory, together with the other members |
+//! | `ignored_etcd.rs` | stops a new member if etcd has used other directories with the same settings |
 //! | `bootstrap.rs` | finds out whether the member creates a cluster or joins one |
 //! | `new_cluster.rs` | removes the other members of a lost cluster |
 //! | `peer_search.rs` | finds the other members after all addresses have changed |
@@ -18,6 +19,7 @@
 
 pub mod bootstrap;
 mod discovery;
+pub mod ignored_etcd;
 mod lobby;
 pub mod member;
 pub mod new_cluster;

@@ -74,6 +74,7 @@ pub fn run(config: Config) -> anyhow::Result<()> {
     crate::net::resolver::load(&config.data_dir);
     // Before the ports are bound: the others replace only a member that does not respond.
     let config = if start == Start::First { replace_if_data_is_lost(config)? } else { config };
+    super::ignored_etcd::check(&config, start)?;
     // Sockets first, so that the data is not touched if a port is in use.
     let listeners = BoundListeners::bind(&config)?;
     let tls = tls::TlsContexts::open(&config)?;

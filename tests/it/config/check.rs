@@ -201,10 +201,10 @@ fn data_of_etcd_is_reported() {
         let command = command.current_dir(folder.path()).args(["config", "check", "--name", name]);
         text(&command.output().unwrap().stdout)
     };
-    let hint = "to take it over, stop kvd and start it with --data-dir=n1.etcd\n";
+    let hint = "/n1.etcd, but kvd would use ";
     let output = check_output("n1");
     assert!(output.contains(hint), "{output}");
-    assert!(!check_output("n2").contains("take it over"), "{}", check_output("n2"));
+    assert!(!check_output("n2").contains("etcd keeps its data"), "{}", check_output("n2"));
 }
 
 /// Variables and the configuration file apply as at a start, and each error names its position.

@@ -3,6 +3,7 @@
 //! Damaged files create none (`damage`). A file of a member stands for its directory (`member_files`).
 
 mod damage;
+mod directories;
 mod etcd;
 mod kine;
 mod member_files;

@@ -69,9 +69,20 @@ async fn put_everywhere(cluster: &Cluster, key: &str, value: &str) {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_rehearsal_notices_the_wrong_data_directory() {
     let Some(cluster) = old_etcd(1, &[]).await else { return };
-    let typo = format!("--data-dir={}/typo", cluster.node(0).dir().display());
-    let (_, report) = rehearse_with(&cluster, 0, &[typo]);
-    assert!(report.contains("kvd would start empty"), "{report}");
+    let mut of_etcd = old_etcd(1, &[]).await.unwrap();
+    of_etcd.stop(0).unwrap();
+    let mut of_kvd = Node::start_one(Target::Kvd).unwrap();
+    of_kvd.stop().unwrap();
+
+    for (dir, consequence) in [
+        (cluster.node(0).dir().join("typo"), "kvd would start empty"),
+        (of_etcd.node(0).data_dir(), "kvd would take over other data"),
+        (of_kvd.data_dir(), "kvd would serve other data"),
+    ] {
+        let (passes, report) =
+            rehearse_with(&cluster, 0, &[format!("--data-dir={}", dir.display())]);
+        assert!(!passes && report.contains(consequence), "{report}");
+    }
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

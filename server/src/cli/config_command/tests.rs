@@ -101,7 +101,10 @@ fn yaml_output_gives_the_same_configuration() {
             panic!("{line}: {:?}", load(&args, &[]))
         };
         let (warnings, notes, initial_cluster_origin) = Default::default();
-        format!("{:#?}", Config { warnings, notes, initial_cluster_origin, ..*config })
+        format!(
+            "{:#?}",
+            Config { warnings, notes, initial_cluster_origin, etcd_directories: None, ..*config }
+        )
     };
     for line in [
         "--feature-gates=InitialCorruptCheck=true",

@@ -19,7 +19,7 @@ use crate::net::listen::{self, TcpOptions};
 use crate::ops::backup::targets::{Bucket, Directory};
 use crate::process::member::unused_data;
 use crate::process::start::Start;
-use crate::process::{bootstrap, new_cluster, ownership};
+use crate::process::{bootstrap, ignored_etcd, new_cluster, ownership};
 use crate::storage::mounts::NotMounted;
 use crate::telemetry::logging;
 
@@ -110,6 +110,15 @@ fn check_data_dir(context: &mut PreflightContext<'_>) -> bool {
         context.problem("data-dir", why, remedy);
         return true;
     }
+    if let Ok(start) = start
+        && let Some(ignored) = ignored_etcd::find(config, start)
+    {
+        if ignored.stops_start {
+            context.problem(ignored.option, ignored.why, ignored.remedy);
+            return true;
+        }
+        context.warning(ignored.option, ignored);
+    }
     let has_data = match start {
         Ok(Start::First) => false,
         Ok(Start::Restart | Start::Resume) => true,
@@ -125,7 +134,8 @@ fn check_data_dir(context: &mut PreflightContext<'_>) -> bool {
             return true;
         }
     };
-    if let Err(DataDirError::Locked { pid: Some(pid), .. }) = DataDir::check_unused(path) {
+    let unused = DataDir::check_unused(path);
+    if let Err(DataDirError::Locked { pid: Some(pid), .. }) = &unused {
         let what = format!("{} is in use by process {pid} now", path.display());
         context.note("data-dir", format_args!("{what}; this is expected if it is this member"));
     }
@@ -133,7 +143,9 @@ fn check_data_dir(context: &mut PreflightContext<'_>) -> bool {
         context.warning("data-dir", what);
     }
     if !has_data {
-        takeover::warn_of_running_etcd(context);
+        takeover::check_no_etcd_runs(context, "start empty");
+    } else if unused.is_ok() {
+        takeover::check_no_etcd_runs(context, "serve other data");
     }
     if let Some(wal_dir) = &config.wal_dir {
         check_directory(context, "wal-dir", wal_dir);

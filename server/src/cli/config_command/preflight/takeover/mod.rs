@@ -36,26 +36,28 @@ pub(super) fn check(context: &mut PreflightContext<'_>) {
     }
 }
 
-/// For a member without data. If etcd runs on its peer port, the data directory is probably the wrong one.
-pub(super) fn warn_of_running_etcd(context: &mut PreflightContext<'_>) {
+/// For a data directory that no process holds. If etcd runs on the peer port, its data is elsewhere.
+pub(super) fn check_no_etcd_runs(context: &mut PreflightContext<'_>, consequence: &str) {
     let config = context.config;
     let options = TcpOptions::new(false, std::iter::empty());
     let is_in_use = |url: &Url| {
         url.socket_path().is_none()
             && try_bind_tcp(url, &options).is_err_and(|it| it.kind() == ErrorKind::AddrInUse)
     };
-    if !config.listen_peer_urls.iter().any(is_in_use) {
+    let mut urls: Vec<&Url> = config.listen_peer_urls.iter().filter(|url| is_in_use(url)).collect();
+    if urls.is_empty() {
         return;
     }
+    // etcd's certificate may be valid only for the advertised name.
+    urls.extend(&config.initial_advertise_peer_urls);
 
-    let urls: Vec<String> = config.initial_advertise_peer_urls.iter().map(Url::to_string).collect();
+    let urls: Vec<String> = urls.into_iter().map(Url::to_string).collect();
     if let Ok(Program::Etcd) = RunningEtcd::new(config).and_then(|etcd| etcd.knock(&urls)) {
-        let what = format!(
-            "etcd runs on this member's peer port, but {} has no data, so kvd would start empty; to \
-             take over from that etcd, pass its --data-dir",
+        let why = format!(
+            "etcd runs on this member's peer port, but does not use {}, so kvd would {consequence}",
             config.data_dir.display()
         );
-        context.warning("data-dir", what);
+        context.problem("data-dir", why, "to take over from that etcd, pass its --data-dir");
     }
 }
 
@@ -81,6 +83,8 @@ fn rehearse(context: &mut PreflightContext<'_>) -> Result<(), Error> {
                 ),
             ),
         }
+    } else {
+        check_no_etcd_runs(context, "take over other data");
     }
 
     let store = member.data.into_store()?;
