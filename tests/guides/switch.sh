@@ -12,7 +12,7 @@ install_debian_etcd() { # MACHINE
   echo 'deb [trusted=yes] file:/srv/etcd ./' >"$root/etc/apt/sources.list"
   # The package starts a cluster of one.
   on "$1" 'apt-get update -qq && apt-get install -qq etcd-server etcd-client >/dev/null
-    systemctl stop etcd && rm -r /var/lib/etcd/default'
+    systemctl stop etcd'
   cat >>"$root/etc/default/etcd" <<END
 ETCD_INITIAL_CLUSTER="pi1=http://10.0.0.1:2380,pi2=http://10.0.0.2:2380,pi3=http://10.0.0.3:2380"
 ETCD_INITIAL_ADVERTISE_PEER_URLS=http://$address:2380
@@ -27,8 +27,20 @@ debian_cluster() {
   new_machines 3
   wait_for_slow_members
   for n in 1 2 3; do install_debian_etcd pi$n; done
-  # Many settings repeat the defaults of the unit.
-  on pi2 'printf "%s\n" ETCD_NAME=pi2 ETCD_DATA_DIR=/var/lib/etcd/default >>/etc/default/etcd'
+  # Only pi1 uses the unit's directory. On the others, it keeps the cluster that the package has started.
+  on pi1 'rm -r /var/lib/etcd/default'
+  on pi2 'printf "%s\n" ETCD_NAME=pi2 ETCD_DATA_DIR=/var/lib/etcd >>/etc/default/etcd'
+  on pi3 'echo ETCD_CONFIG_FILE=/etc/etcd.yaml >/etc/default/etcd'
+  cat >"$lan/pi3/root/etc/etcd.yaml" <<END
+name: pi3
+data-dir: /var/lib/etcd/main
+initial-cluster: pi1=http://10.0.0.1:2380,pi2=http://10.0.0.2:2380,pi3=http://10.0.0.3:2380
+initial-advertise-peer-urls: http://10.0.0.3:2380
+listen-peer-urls: http://10.0.0.3:2380
+listen-client-urls: http://0.0.0.0:2379
+advertise-client-urls: http://10.0.0.3:2379
+bcrypt-cost: 4
+END
   for n in 1 2 3; do on pi$n 'systemctl start --no-block etcd'; done
   until_true pi1 'etcdctl endpoint health --cluster'
 
@@ -37,6 +49,10 @@ debian_cluster() {
     etcdctl role grant-permission app readwrite "" --prefix && etcdctl user grant-role app app && etcdctl auth enable'
   echo 'export KVCTL_USER=root:secret' >>"$lan/shared/shell.sh"
   write_and_record
+
+  refused pi3 'from-etcd#Rehearse the switch' 'set ETCD_DATA_DIR=/var/lib/etcd/main'
+  on pi3 'echo ETCD_DATA_DIR=/var/lib/etcd/main >>/etc/default/etcd'
+  refused pi2 'from-etcd#Move to kvd.service' '/var/lib/etcd/member/VERSION.*No such file'
 }
 
 # Prints the keys with their revisions and leases, and the members.
@@ -123,6 +139,7 @@ after_first_move() {
     on pi$n "${commands_of[$move]}"
   done
   refused pi1 "$move" 'No such file'
+  on pi3 'mv /var/lib/etcd/default ~/leftover'
   cluster_runs kvd kvd
 }
 

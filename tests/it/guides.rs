@@ -419,7 +419,9 @@ fn run_stages(name: &str, setup: &str, stages: &[Stage<'_>]) {
 fn script_of(steps: &[Step], tag: &str) -> String {
     let mut script = String::new();
     for Step { machines, commands } in steps {
-        let commands = commands.replace("TAG", tag).replace("VERSION", env!("CARGO_PKG_VERSION"));
+        // In `member/VERSION`, the word is no placeholder.
+        let version = concat!("kvd-", env!("CARGO_PKG_VERSION"));
+        let commands = commands.replace("TAG", tag).replace("kvd-VERSION", version);
         writeln!(script, "on_each {} {}", quoted(&machines.join(" ")), quoted(&commands)).unwrap();
     }
     script
