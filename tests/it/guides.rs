@@ -124,6 +124,24 @@ const PURGE: &[Stage<'_>] = &[
 ];
 const GO_BACK: &[Stage<'_>] = &[("back-to-etcd#After a switch in place", "after_going_back")];
 
+const SSD: &[Stage<'_>] = &[
+    ("data-directory#Move to an SSD", "after_move_to_ssd"),
+    ("data-directory#Reinstall the operating system", "after_new_system"),
+    ("data-directory#Start over", "after_starting_over"),
+];
+
+#[test]
+#[ignore = "slow"]
+fn ssd_of_one() {
+    run_stages("ssd_of_one", "cluster_with_ssd 1", SSD);
+}
+
+#[test]
+#[ignore = "slow"]
+fn ssd_of_three() {
+    run_stages("ssd_of_three", "cluster_with_ssd 3", SSD);
+}
+
 #[test]
 #[ignore = "slow"]
 fn in_place() {
@@ -315,7 +333,7 @@ fn read() -> BTreeMap<String, Vec<Step>> {
 fn every_guide_has_a_test() {
     let found: Vec<String> = read().into_keys().collect();
     let mut known: Vec<&str> = GUIDES.to_vec();
-    known.extend([SWITCH, PURGE, GO_BACK].concat().iter().map(|(guide, _)| *guide));
+    known.extend([SWITCH, PURGE, GO_BACK, SSD].concat().iter().map(|(guide, _)| *guide));
     known.sort_unstable();
     known.dedup();
     assert_eq!(found, known);
