@@ -69,7 +69,7 @@ pub use self::read::stream::RangeStream;
 pub use self::read::usage::{UsageRead, level_end, prefix_range};
 pub use self::tables::alarm_table::Alarms;
 pub use self::tables::leases::Lease;
-pub use self::tables::records::RECORDS;
+pub use self::tables::records::{CUT_TIMELINE_PREFIX, RECORDS, TIMELINE_RECORD};
 pub use apply::{ApplyInput, ApplyResult, Response};
 pub use auth::{Auth, Need, ROOT};
 pub use recent::{ChangeEvent, RevisionEvents};

@@ -20,8 +20,8 @@ use crate::boot::{self, StatePaths};
 use crate::datadir::{DataDir, DataDirError, Identity};
 use crate::disk::{Disk, RealDisk, remove_all};
 use crate::memberships::Memberships;
-use crate::mvcc::Store;
-use crate::snapshot::{self, RESTORE_REVISION_BUMP, Source, WithBumpedRevision};
+use crate::mvcc::{CUT_TIMELINE_PREFIX, RECORDS, Store, TIMELINE_RECORD};
+use crate::snapshot::{self, Change, RESTORE_REVISION_BUMP, Source, State, WithBumpedRevision};
 use crate::wal::{self, NewLog, ReadableRecord, SalvageReport};
 use crate::{Fatal, LogId};
 
@@ -149,12 +149,36 @@ fn bump_revision(
     boot::mark_for_rebuild(&StatePaths::of(dir))?;
     let revision = store.revision().saturating_add_unsigned(RESTORE_REVISION_BUMP);
     let source = store.snapshot_source();
-    save_state(dir, &WithBumpedRevision::new(&source, revision), store.applied(), report_step)?;
+    let cut = WithCutTimeline { source: &source, revision: store.revision() };
+    save_state(dir, &WithBumpedRevision::new(&cut, revision), store.applied(), report_step)?;
     report_step(&format!(
         "revisions are increased by {RESTORE_REVISION_BUMP}, so that clients notice the loss and read \
          all data again"
     ));
     new.write(store.applied())
+}
+
+/// The data of `source`, whose archived log ends at `revision`. No entry has the jump in the revisions, so a
+/// restore that replayed the log across it would fail every later transaction that compares one.
+struct WithCutTimeline<'a> {
+    source: &'a dyn Source,
+    revision: i64,
+}
+
+impl Source for WithCutTimeline<'_> {
+    fn state(&self) -> State {
+        let mut state = self.source.state();
+        if let Some(records) = state.tables.get_mut(RECORDS)
+            && let Some(timeline) = records.remove(TIMELINE_RECORD.as_bytes())
+        {
+            records.insert(format!("{CUT_TIMELINE_PREFIX}{}", self.revision).into(), timeline);
+        }
+        state
+    }
+
+    fn changes(&self, visit: &mut dyn FnMut(Change<'_>) -> ControlFlow<()>) -> Result<(), Fatal> {
+        self.source.changes(visit)
+    }
 }
 
 /// Writes a snapshot file of the state at `applied`.

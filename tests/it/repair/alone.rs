@@ -61,6 +61,38 @@ async fn repeated_repairs_keep_one_old_log_and_the_backups_go_on() {
     cluster.wait("the last write can be restored", is_archived).await.unwrap();
 }
 
+/// The repair cuts the WAL exactly at a backup, so the entries alone show no break.
+#[tokio::test]
+async fn writes_after_a_dropped_end_are_restored_with_their_revisions() {
+    let backups = tempfile::tempdir().unwrap();
+    let backup_option = format!("--backup-to={}", backups.path().display());
+    let mut cluster = start(1, &[SELF_REPAIR, &backup_option, "--backup-log-every=1h"]);
+    let has_backup = async || kvctl(&cluster, "backups").contains(".db").then_some(());
+    cluster.wait("the first backup", has_backup).await.unwrap();
+    put(&cluster, 0, "kept", 3000).await;
+    kvctl(&cluster, "backups now");
+    cluster.kill(0).unwrap();
+
+    // The entry after a backup is the report of it.
+    let segment = cluster.node(0).member_dir().join("wal/00000001.wal");
+    let content = fs::read(&segment).unwrap();
+    let field = b"is_encrypted";
+    let report = content[..64 << 10].windows(field.len()).rposition(|it| it == field).unwrap();
+    let file = fs::File::options().write(true).open(segment).unwrap();
+    file.write_all_at(b"rot!", report as u64).unwrap();
+
+    cluster.node_mut(0).options_mut().args.push("--backup-log-every=1s".into());
+    cluster.start_again(0).unwrap();
+    let revision = put(&cluster, 0, "later", 10).await;
+    assert!(revision > BUMP);
+    let restore = format!("restore . --revision {revision} --output restored.db");
+    let is_archived = async || run_kvd(backups.path(), &restore).ok();
+    cluster.wait("the write can be restored", is_archived).await.unwrap();
+    let timelines = files_in(backups.path()).into_iter().filter(|path| path.is_dir());
+    assert_eq!(timelines.count(), 2);
+    assert!(!doctor(&cluster).contains("urgent"));
+}
+
 #[tokio::test]
 async fn a_larger_loss_stops_the_member_and_names_the_backup() {
     let backups = tempfile::tempdir().unwrap();

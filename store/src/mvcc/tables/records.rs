@@ -10,6 +10,12 @@ use crate::mvcc::state::State;
 /// Name of the table, and of its bucket in a snapshot file.
 pub const RECORDS: &str = "kvd_records";
 
+/// The record that names the archive in which the log follows the backups.
+pub const TIMELINE_RECORD: &str = "backup/timeline";
+
+/// A repair that drops entries renames [`TIMELINE_RECORD`] to this prefix and the last revision that it keeps.
+pub const CUT_TIMELINE_PREFIX: &str = "backup/cut/";
+
 /// Sets a record if it has the expected value, and returns true if so. An empty value stands for a
 /// record that does not exist.
 pub(crate) fn apply_swap(state: &mut State, swap: &SwapRecord) -> bool {

@@ -20,13 +20,11 @@ use bytes::Bytes;
 use prost::Message;
 use store::LogId;
 use store::mvcc::RECORDS;
+pub use store::mvcc::TIMELINE_RECORD;
 use store::snapshot::Snapshot;
 
 use crate::ops::backup::files::{BackupFile, ENCRYPTED_SUFFIX};
 use crate::storage::frame;
-
-/// The replicated record that has the [`Timeline`].
-pub const TIMELINE_RECORD: &str = "backup/timeline";
 
 /// Start of the name of each timeline's folder.
 pub const FOLDER_PREFIX: &str = "kvd-log-";
@@ -34,8 +32,8 @@ pub const FOLDER_PREFIX: &str = "kvd-log-";
 /// Indexes whose pieces share a subfolder. A folder on FAT has room for about 10,900 names of this length.
 const SUBFOLDER_INDEXES: u64 = 8192;
 
-/// Names one sequence of log entries. A cluster that is restored or forced has a new one, because it gives
-/// other entries the same indexes.
+/// Names one sequence of log entries. A cluster that is restored, forced or repaired has a new one, because
+/// it gives other entries the same indexes.
 #[derive(
     Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, serde::Deserialize, serde::Serialize,
 )]

@@ -80,8 +80,8 @@ impl Shipment {
         catalog.of(self.timeline).find_map(|range| {
             let (_, end) = range.end?;
             let is_backup = range.backups.last()?.index == end.index;
-            // A piece must end after the last purged entry: a repair begins the log there, after it has
-            // changed the state.
+            // A piece must end after the last purged entry: a repair by kvd 1.2 or earlier begins the log
+            // there, and keeps the timeline although it has changed the state.
             let is_in_log = end.index > purged || is_backup && end.index == purged;
             (is_in_log && end.index >= shipped).then_some(end)
         })
