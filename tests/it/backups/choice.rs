@@ -54,6 +54,8 @@ fn a_restore_gives_the_requested_moment_or_says_why_not() {
         // The clock was stale at the backup of revision 4.
         ("a@1:2 a@5:3 a@2:4", "--time 2020-01-03", Some(2), "r4.db is not used"),
         ("a@1:2 a@5:3 a@2:4", "", None, "has a lower revision than"),
+        ("a@1:4 a@2:2", "", None, "Add --revision 4"),
+        ("a@1:4 a@2:2", "--revision 4", Some(4), "has revision 4"),
         ("a@1:2 b@2:3", "", None, "choose one with --cluster"),
         ("a@1:2 b@2:3", "--time 2020-01-03", None, "choose one with --cluster"),
         ("a@1:2 b@2:3", "--revision 3", None, "choose one with --cluster"),

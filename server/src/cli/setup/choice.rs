@@ -40,7 +40,7 @@ pub(super) fn choose(
     let chosen = match arguments.goal {
         Goal::Newest => Some(newest(&catalog)?),
         Goal::Time(period) => at_time(&catalog, period)?,
-        Goal::Revision(revision) => catalog.at_revision(revision).map(|(backup, _)| *backup),
+        Goal::Revision(revision) => at_revision(&catalog, revision),
     };
     let chosen = chosen.with_context(|| {
         let (option, table) = (arguments.goal.option(), table(&Catalog::new(listing, now())));
@@ -58,15 +58,39 @@ pub(super) fn choose(
 fn newest(catalog: &Catalog) -> anyhow::Result<Backup> {
     let (chosen, range) = catalog.at_revision(i64::MAX).context("there is no backup")?;
     let highest = catalog.backups().max_by_key(|it| it.file.revision).unwrap_or(chosen);
+    let furthest = catalog.ranges.iter().map(|it| it.revision).fold(range.revision, i64::max);
     ensure!(
         highest.file.revision <= range.revision,
-        "the newest backup, {}, has a lower revision than {}: they belong to different clusters, or a \
-         clock was wrong. Choose a cluster with --cluster (--list shows them), or give --time or --revision. \
-         You can also name the file to restore, which leaves out the WAL that was archived after it",
+        "the newest backup, {}, has a lower revision than {}: the cluster has gone back to older data or \
+         was set up again, or a clock was wrong. Add --revision {furthest} for the data that reaches \
+         furthest, or choose another moment with --time or --revision:\n{}",
         chosen.file.name(),
-        highest.file.name()
+        highest.file.name(),
+        table(catalog)
     );
+    if furthest > range.revision && !range.goes_further {
+        print_line(&format!(
+            "Warning: the cluster has gone back to older data, so the newest backups lack writes that \
+             earlier ones have; --revision {furthest} restores those instead."
+        ));
+    }
     Ok(*chosen)
+}
+
+fn at_revision(catalog: &Catalog, revision: i64) -> Option<Backup> {
+    let (chosen, range) = catalog.at_revision(revision)?;
+    let has_it_too = |other: &Range| {
+        other.timeline() != range.timeline()
+            && (other.first().file.revision..=other.revision).contains(&revision)
+    };
+    if catalog.ranges.iter().any(has_it_too) {
+        print_line(&format!(
+            "Several ranges in --list have revision {revision}, and their data may differ. This is the one \
+             that ends at {}; --time can choose another.",
+            text::format_time(range.until * 1000, Zone::Utc)
+        ));
+    }
+    Some(*chosen)
 }
 
 fn at_time(catalog: &Catalog, period: Period) -> anyhow::Result<Option<Backup>> {

@@ -115,7 +115,10 @@ impl Catalog {
         usable.max_by_key(|(backup, range)| (range.until.min(time), backup.latest))
     }
 
-    /// Returns the newest backup that does not go beyond `revision`, and its range.
+    /// Returns the backup from which a restore comes closest to `revision`, and its range.
+    ///
+    /// A cluster that has gone back in time uses revisions again. The last revision of the timeline that it
+    /// has left always means that timeline, and any other means the newest one that has it.
     pub fn at_revision(&self, revision: i64) -> Option<(&Backup, &Range)> {
         let mut usable: Vec<(&Backup, &Range)> = Vec::new();
         for range in &self.ranges {
@@ -128,8 +131,18 @@ impl Catalog {
             });
             usable.push((backup, range));
         }
+
+        let ending_there =
+            usable.iter().filter(|(_, range)| range.end.is_some() && range.revision == revision);
+        if let Some(oldest) =
+            ending_there.min_by_key(|(_, range)| (range.until, range.first().latest))
+        {
+            return Some(*oldest);
+        }
+
         usable.into_iter().max_by_key(|(backup, range)| {
             (
+                range.revision >= revision,
                 range.end.map_or(backup.file.time, |_| range.until),
                 backup.file.time,
                 backup.file.revision,
@@ -224,9 +237,15 @@ mod tests {
     const HOUR: i64 = 3600;
 
     /// `b5@2` is a backup of entry 5 at hour 2, and `6-9@3` a piece. Revisions equal indexes. It is hour 50.
+    /// `|` begins another timeline.
     fn catalog(files: &str) -> Catalog {
         let mut listing = Listing::default();
+        let mut timeline = Timeline(1);
         for word in files.split(' ') {
+            if word == "|" {
+                timeline.0 += 1;
+                continue;
+            }
             let (what, hour) = word.split_once('@').unwrap();
             let time = hour.parse::<i64>().unwrap() * HOUR;
             let name = if let Some((first, last)) = what.split_once('-') {
@@ -243,8 +262,7 @@ mod tests {
                 });
                 format!("{revision:012}-t1-backup-{time}-1-r{revision}")
             };
-            listing
-                .add([Timeline::parse_path(&format!("{}/{name}", Timeline(1).folder())).unwrap()]);
+            listing.add([Timeline::parse_path(&format!("{}/{name}", timeline.folder())).unwrap()]);
         }
         Catalog::new(&listing, 50 * HOUR)
     }
@@ -268,6 +286,21 @@ mod tests {
                 expected,
                 "{files}"
             );
+        }
+    }
+
+    #[test]
+    fn a_revision_is_restored_from_a_timeline_that_has_it() {
+        for (files, revision, timeline) in [
+            ("b1@1 2-9@2 | b3@4 4-5@5", 7, 1),
+            ("b1@1 2-9@2 | b3@4 4-5@5", 4, 2),
+            ("b1@1 2-9@2 | b3@4 4-5@5", i64::MAX, 2),
+            ("b1@1 2-9@2 | b3@4 4-9@5", 9, 1),
+            ("b1@1 2-9@2 | b3@4 4-20@5", 9, 1),
+            ("b1@1 2-9@7 | b3@2 4-20@3", 9, 1),
+        ] {
+            let found = catalog(files).at_revision(revision).unwrap().1.timeline();
+            assert_eq!(found, Some(Timeline(timeline)), "{files} at {revision}");
         }
     }
 
