@@ -41,11 +41,15 @@ Examples:
   kvctl backups now && apt-get upgrade"
     )]
     Now,
-    /// Dismisses the warning that no member takes backups; deletes no files
-    #[command(after_help = "Use this if you have turned off --backup-to on purpose.
+    /// Dismisses warnings about ended backups or lost writes; deletes no files
+    #[command(
+        after_help = "Use this if you have turned off --backup-to on purpose, or if the cluster has
+gone back in time and you want to keep its present data. The backups with the
+lost writes then stay for at least another week.
 
 Examples:
-  kvctl backups forget")]
+  kvctl backups forget"
+    )]
     Forget,
 }
 

@@ -125,7 +125,7 @@ impl ClientRuntime {
             tokio::spawn(self.defragmenter.clone().run_if_unused(bytes));
         }
         if let Some(task) = self.backup_task(replica) {
-            tokio::spawn(backup::log::follow(task.clone(), self.config.force_new_cluster));
+            tokio::spawn(backup::log::follow(task.clone()));
             tokio::spawn(task.run());
         }
     }
@@ -133,6 +133,7 @@ impl ClientRuntime {
     fn backup_task(&self, replica: &Replica) -> Option<BackupTask> {
         Some(BackupTask {
             config: self.config.backup.clone()?,
+            member: Arc::new(self.config.clone()),
             replica: replica.clone(),
             identity: self.identity,
             snapshots: self.snapshots.clone(),

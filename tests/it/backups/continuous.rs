@@ -145,6 +145,7 @@ async fn the_log_goes_on_when_the_leader_and_each_writer_die() {
         );
     }
     assert_eq!(names(directory.path()).len(), 2, "one backup and its log");
+    assert!(!kvctl(&cluster, "doctor").contains("lost writes"));
 }
 
 #[tokio::test]

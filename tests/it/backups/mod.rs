@@ -3,6 +3,7 @@
 
 mod choice;
 mod continuous;
+mod lost_writes;
 mod on_request;
 mod restore;
 mod s3_dialects;

@@ -133,6 +133,8 @@ async fn the_report_of_a_dropped_end_has_the_command_that_restores_it() {
     damage_wal(&cluster, 0, "torn");
     cluster.start_again(0).unwrap();
     assert!(keys(&cluster, 0).await.is_empty());
+    let is_urgent = async || doctor(&cluster).find("urgent: the cluster has lost writes");
+    cluster.wait("doctor reports the loss", is_urgent).await.unwrap();
 
     cluster.kill(0).unwrap();
     let log = cluster.node(0).log();

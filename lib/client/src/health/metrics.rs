@@ -2,7 +2,7 @@
 
 use serde::{Deserialize, Serialize};
 
-use crate::health::{Repairs, Sighting};
+use crate::health::{LostWrites, Repairs, Sighting};
 
 /// Number of fsyncs since the start that a meaningful percentile needs.
 const FSYNCS_MIN: f64 = 100.0;
@@ -102,6 +102,7 @@ pub struct Backups {
     pub has_gap: bool,
     /// Reason why the last backup of this member failed.
     pub error: Option<String>,
+    pub lost_writes: Vec<LostWrites>,
 }
 
 impl Backups {
@@ -109,6 +110,7 @@ impl Backups {
         if let Some(reason) = between(name, "kvd_backup_failed{reason=\"", "\"}") {
             self.error = Some(unescape(reason));
         }
+        self.lost_writes.extend(LostWrites::from_series(name));
         match name {
             "kvd_backup_enabled" => self.is_enabled = Some(value > 0.0),
             "kvd_backup_expected" => self.is_expected = value > 0.0,
@@ -229,6 +231,29 @@ pub(super) fn unescape(label: &str) -> String {
     label.replace("\\\"", "\"").replace("\\\\", "\\")
 }
 
+/// Returns the values of the labels, if the series is of this family and begins with these labels.
+pub(super) fn label_values<const N: usize>(
+    series: &str,
+    family: &str,
+    names: [&str; N],
+) -> Option<[String; N]> {
+    let mut rest = series.strip_prefix(family)?;
+    let mut values = [const { String::new() }; N];
+    for (name, value) in names.into_iter().zip(&mut values) {
+        let mut chars =
+            rest.strip_prefix(['{', ','])?.strip_prefix(name)?.strip_prefix("=\"")?.chars();
+        loop {
+            match chars.next()? {
+                '"' => break,
+                '\\' => value.push(chars.next().map(|it| if it == 'n' { '\n' } else { it })?),
+                plain => value.push(plain),
+            }
+        }
+        rest = chars.as_str();
+    }
+    Some(values)
+}
+
 pub(super) fn between<'a>(text: &'a str, before: &str, after: &str) -> Option<&'a str> {
     text.strip_prefix(before)?.strip_suffix(after)
 }
@@ -294,6 +319,13 @@ process_start_time_seconds 1.7e+09
         let disk = MemberMetrics::read(&format!("{PAGE}{disk}"), 0).unwrap().disk;
         assert_eq!(disk, Some(Disk { free: 5.0, size: 0.0, reserve: 7.0 }));
         assert!(MemberMetrics::read("404 page not found\n", 0).is_err());
+    }
+
+    #[test]
+    fn labels_may_contain_any_text() {
+        let values = label_values(r#"m{a="x\",b=\"\\n\n",b=""}"#, "m", ["a", "b"]);
+        assert_eq!(values.unwrap(), ["x\",b=\"\\n\n", ""]);
+        assert_eq!(label_values(r#"more{a="x"}"#, "m", ["a"]), None);
     }
 
     #[test]

@@ -8,6 +8,7 @@
 //! This crate makes no requests. A new check is a function in `findings`, and a line in its list.
 
 mod findings;
+mod lost_writes;
 mod metrics;
 mod repairs;
 mod sighting;
@@ -15,6 +16,7 @@ mod summary;
 mod survey;
 
 pub use findings::{FSYNC_S_MAX, Finding, Severity, State, Topic};
+pub use lost_writes::LostWrites;
 pub use metrics::{Backups, Disk, MemberMetrics, Wear, fsync_quantile};
 pub use repairs::{LastRepair, REPAIR_MEMORY_DAYS, Repairs};
 pub use sighting::{Age, Sighting};

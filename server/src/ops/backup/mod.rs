@@ -6,7 +6,7 @@
 //! failed pauses, so that another one tries, and then tries again.
 //!
 //! Between two backups, the [log] follows. The [catalog] says what a target can restore, and
-//! [retention] what stays there.
+//! [retention] what stays there. A target may also show that the cluster has [lost writes](lost_writes).
 //!
 //! A client may also [request](BackupTask::back_up_now) a backup from a member. That needs no claim.
 //!
@@ -22,6 +22,7 @@ pub mod files;
 mod job;
 pub mod listing;
 pub mod log;
+pub mod lost_writes;
 pub mod records;
 mod retention;
 pub mod targets;
@@ -32,14 +33,14 @@ use std::time::Duration;
 
 use base::text;
 use store::wal::Wal;
-use tokio::sync::Mutex;
+use tokio::sync::{Mutex, OnceCell};
 use tokio::time::{sleep, timeout};
 
 use self::files::BackupFile;
 use self::log::pieces::Timeline;
 use self::records::{Claim, Report};
 use self::retention::Retention;
-use crate::config::BackupConfig;
+use crate::config::{BackupConfig, Config};
 use crate::consensus::Unavailable;
 use crate::limits::BACKUP_TIMEOUT;
 use crate::raft::Identity;
@@ -70,6 +71,8 @@ pub struct BackupState {
     shipping: std::sync::Mutex<()>,
     /// Unix time in seconds of the last backup that another member was seen to have put into this target.
     shared_backup_time: AtomicI64,
+    /// Set once the target has been checked for [`lost_writes`].
+    first_check: OnceCell<()>,
     pub stretch: std::sync::Mutex<Option<log::Stretch>>,
 }
 
@@ -79,6 +82,8 @@ pub struct BackupTask {
     pub identity: Identity,
     pub snapshots: Arc<Snapshots>,
     pub config: BackupConfig,
+    /// All settings of the member.
+    pub member: Arc<Config>,
     pub wal: Wal,
     pub state: Arc<BackupState>,
 }
@@ -88,6 +93,7 @@ impl BackupTask {
     pub async fn run(self) {
         let check_interval = (self.config.interval / 10).min(BACKUP_CHECK_INTERVAL_MAX);
         self.publish_settings().await;
+        tokio::spawn(self.clone().check_target_at_start());
         let first_pause = self.config.interval.min(BACKUP_RETRY_PAUSE);
         let (mut checks_while_due, mut pause) = (0, first_pause);
         loop {
@@ -222,10 +228,16 @@ impl BackupTask {
 
     /// Makes a backup and reports it. The newest `spared` backups stay in any case.
     async fn back_up(&self, spared: usize) -> Report {
+        if let Err(error) = self.check_target_once().await {
+            let report = self.failed(self.own_report(), format!("{error:#}"));
+            self.report(&report).await;
+            return report;
+        }
         if self.config.log_interval.is_some() {
             self.begin_timeline().await;
         }
         let before = self.own_report();
+        let held_until = lost_writes::held_until(&self.replica.store());
         let job = job::Job {
             store_handle: self.replica.store_handle(),
             snapshots: self.snapshots.clone(),
@@ -233,7 +245,12 @@ impl BackupTask {
             identity: self.identity,
             mount_point: before.mount_point.clone(),
             reserve: self.replica.disk().low_bytes(),
-            retention: Retention { keep: self.config.keep, window: self.config.window, spared },
+            retention: Retention {
+                keep: self.config.keep,
+                window: self.config.window,
+                spared,
+                held_until,
+            },
         };
         let mut task = tokio::task::spawn_blocking(move || job.run());
         let result = match timeout(BACKUP_TIMEOUT, &mut task).await {

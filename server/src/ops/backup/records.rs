@@ -6,7 +6,7 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
-use store::mvcc::{Member, Store};
+use store::mvcc::{CUT_TIMELINE_PREFIX, Member, Store};
 
 use super::files::BackupFile;
 use super::log::pieces::{TIMELINE_RECORD, Timeline};
@@ -54,6 +54,15 @@ impl Report {
 
 pub(super) fn timeline(store: &Store) -> Record<Timeline> {
     Record::read(store, TIMELINE_RECORD.to_owned())
+}
+
+/// Returns the timelines that repairs have ended, each after the last revision that was kept.
+pub(super) fn cut_timelines(store: &Store) -> Vec<(i64, Record<Timeline>)> {
+    let read = |(revision, _): (String, _)| {
+        let record = Record::read(store, format!("{CUT_TIMELINE_PREFIX}{revision}"));
+        Some((revision.parse().ok()?, record))
+    };
+    store.records(CUT_TIMELINE_PREFIX).into_iter().filter_map(read).collect()
 }
 
 pub(super) fn claim(store: &Store) -> Record<Claim> {
@@ -137,9 +146,10 @@ pub async fn remove_own(replica: Replica, member_id: u64) {
     }
 }
 
-/// Removes all but the reports of present members.
+/// Removes all but the reports of present members, and dismisses lost writes.
 pub async fn forget(replica: &Replica) -> Result<(), Unavailable> {
     replica.read_barrier().await?;
+    super::lost_writes::dismiss(replica).await?;
     let mark = ended(&replica.store());
     mark.swap(replica, None).await?;
     // Also those of the cluster before a restore, which were never removed from this one.

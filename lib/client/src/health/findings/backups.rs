@@ -1,9 +1,11 @@
 //! Rules about scheduled backups.
 
+use std::collections::BTreeSet;
+
 use base::text;
 
 use super::{Finding, Severity, Topic};
-use crate::health::{Backups, Survey};
+use crate::health::{Backups, LostWrites, Survey};
 
 const WHY: &str = "if most members are lost, everything written since the last backup may be gone";
 
@@ -34,6 +36,24 @@ pub(super) fn failed_or_overdue(survey: &Survey) -> Vec<Finding> {
         Some(Finding::new(Severity::Warning, what, WHY, fix).notify(Topic::BACKUP_OVERDUE, None))
     });
     failed.chain(overdue).collect()
+}
+
+pub(super) fn lost_writes(survey: &Survey) -> Vec<Finding> {
+    let metrics = survey.answers().flat_map(|answer| &answer.metrics);
+    let losses: BTreeSet<&LostWrites> = metrics.flat_map(|it| &it.backups.lost_writes).collect();
+    let to_finding = |lost: &LostWrites| {
+        let why = "clients are working with outdated data; a disk has dropped writes, or kvd was started \
+                   on an old card or an old copy of its files";
+        let fix = format!(
+            "to keep the present data, run \0kvctl backups forget\0 and the alarm ends. To get the lost writes \
+             back instead, which discards everything written since, stop kvd on all members, and run this on \
+             {}: \0{}\0",
+            text::printable(&lost.member),
+            text::printable(&lost.command)
+        );
+        Finding::new(Severity::Urgent, lost.to_string(), why, fix).notify("lost-writes", None)
+    };
+    losses.into_iter().map(to_finding).collect()
 }
 
 pub(super) fn gaps(survey: &Survey) -> Vec<Finding> {

@@ -137,6 +137,7 @@ const RULES: &[fn(&Survey) -> Vec<Finding>] = &[
     network::failed_reads,
     network::hidden_members,
     members::unmatched_endpoints,
+    backups::lost_writes,
     data::alarms,
     data::full_disks,
     repairs::unhealed,

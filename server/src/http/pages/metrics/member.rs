@@ -8,7 +8,7 @@ use proto::etcdserverpb::AlarmType;
 use store::wal::{FLUSH_BUCKETS_US, Wal};
 
 use crate::history::History;
-use crate::ops::backup::{BackupState, records};
+use crate::ops::backup::{BackupState, lost_writes, records};
 use crate::ops::monitor::MonitorState;
 use crate::raft::Identity;
 use crate::replica::Replica;
@@ -199,6 +199,28 @@ impl MemberMetrics {
         );
         let help = "1 if --history-bytes limits how far back the history goes.";
         text.gauge("kvd_history_full", help, u64::from(reach.is_full));
+    }
+
+    /// Writes what the backups have and the cluster has lost. kvctl relies on the order of the labels.
+    pub fn lost_writes(&self, text: &mut MetricsPage) {
+        let name = "kvd_backup_lost_writes";
+        let losses = lost_writes::open(&self.replica.store());
+
+        if !losses.is_empty() {
+            text.family(name, "gauge", "1 if the backups have writes that the cluster has lost.");
+        }
+        for lost in losses {
+            let [revision, since, until] =
+                [lost.revision, lost.since, lost.until].map(|it| it.to_string());
+            let labels = [
+                ("command", lost.command.as_str()),
+                ("member", lost.member.as_str()),
+                ("revision", revision.as_str()),
+                ("since", since.as_str()),
+                ("until", until.as_str()),
+            ];
+            text.series(name, &labels, 1u64);
+        }
     }
 
     /// Writes the state of backups.

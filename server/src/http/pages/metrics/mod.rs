@@ -15,6 +15,7 @@ pub fn page(sources: &MemberMetrics) -> String {
     sources.server(&mut text);
     sources.standbys(&mut text);
     sources.other_clusters(&mut text);
+    sources.lost_writes(&mut text);
     sources.repairs(&mut text);
     sources.elections(&mut text);
     sources.backups(&mut text);

@@ -9,6 +9,7 @@
 //! - If the log cannot go on in a target, the member makes a backup there, from which it can.
 //! - Each round looks at the target, so what a member reports never rests on its memory alone.
 
+pub(super) mod comparison;
 pub mod pieces;
 mod shipment;
 
@@ -29,7 +30,7 @@ use super::{BACKUP_RETRY_PAUSE, BackupTask, targets};
 use crate::replica::records::now;
 
 /// Time after which a round that has not ended is reported as a failure.
-const ROUND_TIMEOUT: Duration = Duration::from_secs(10 * 60);
+pub(super) const ROUND_TIMEOUT: Duration = Duration::from_secs(10 * 60);
 
 /// Time after which the whole folder is listed again, which finds a piece that was lost.
 const LISTING_LIFETIME: Duration = Duration::from_secs(3600);
@@ -44,8 +45,8 @@ pub struct Stretch {
     pub follows_gap: bool,
 }
 
-/// Copies new entries for as long as the member runs. `is_forced`: it has `--force-new-cluster`.
-pub async fn follow(task: BackupTask, mut is_forced: bool) {
+/// Copies new entries for as long as the member runs.
+pub async fn follow(task: BackupTask) {
     let Some(interval) = task.config.log_interval else { return };
     let mut ticks = tokio::time::interval(interval);
     ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
@@ -59,11 +60,7 @@ pub async fn follow(task: BackupTask, mut is_forced: bool) {
     };
     loop {
         ticks.tick().await;
-        let replica = &follower.task.replica;
-        if is_forced && replica.has_caught_up() {
-            is_forced = records::timeline(&replica.store()).swap(replica, None).await != Ok(true);
-        }
-        if !is_forced && replica.has_caught_up() {
+        if follower.task.replica.has_caught_up() {
             let error = follower.round().await.err();
             if error.is_some() {
                 *lock(&follower.task.state.stretch) = None;
@@ -91,7 +88,7 @@ fn ship(
     timeline: Timeline,
     known: Option<Listing>,
 ) -> anyhow::Result<(Outcome, Listing)> {
-    let BackupTask { config, wal, identity, replica, snapshots, state } = task.clone();
+    let BackupTask { config, wal, identity, replica, snapshots, state, .. } = task.clone();
     let _shipping = lock(&state.shipping);
     let store = replica.store();
     // The log must not take the room of the next backup, whose file is larger than its data.
@@ -122,6 +119,9 @@ struct Follower {
 impl Follower {
     async fn round(&mut self) -> anyhow::Result<()> {
         let (replica, began) = (self.task.replica.clone(), now());
+        if records::timeline(&replica.store()).value.is_some() {
+            self.task.check_target_once().await?;
+        }
         // Without a quorum, the entries that this member has are copied all the same.
         let is_current = replica.status().leader != 0 && replica.read_barrier().await.is_ok();
         let (applied, reported) = (replica.store().applied(), self.task.own_report().files);
@@ -255,11 +255,7 @@ impl Follower {
             return Ok(());
         }
         if matches!(why, Outcome::Diverged) {
-            tracing::info!(
-                "the backups have log entries that the cluster has lost; beginning a new timeline"
-            );
-            let _ =
-                records::timeline(&self.task.replica.store()).swap(&self.task.replica, None).await;
+            self.task.check_target().await?;
         }
         anyhow::ensure!(
             self.has_waited(),

@@ -130,6 +130,17 @@ impl LogFile {
         if let Kind::Piece { end, .. } = self.kind { end } else { None }
     }
 
+    /// Returns the time and the revision at its last entry, if its name has them.
+    pub fn time_and_revision(&self) -> Option<(i64, i64)> {
+        match self.kind {
+            Kind::Piece { end: Some(end), .. } if end.revision != 0 => {
+                Some((end.time, end.revision))
+            }
+            Kind::Backup { time, origin: Some(origin) } => Some((time, origin.revision)),
+            _ => None,
+        }
+    }
+
     /// True if this is a piece with the entry that follows `index`.
     pub fn continues(&self, index: u64) -> bool {
         matches!(self.kind, Kind::Piece { first, .. } if first <= index + 1 && index < self.last.index)

@@ -2,11 +2,10 @@
 //! disks and servers.
 
 use anyhow::Context;
-use bytes::Bytes;
 use store::LogId;
-use store::entry::Entry;
 use store::wal::Wal;
 
+use super::comparison::{divergence, latest_time};
 use super::pieces::{self, Kind, LogFile, PieceEnd, Timeline};
 use crate::config::Recipients;
 use crate::ops::backup::catalog::Catalog;
@@ -16,7 +15,7 @@ use crate::ops::backup::targets::Target;
 use crate::replica::records::now;
 
 /// Bytes of the entries in a piece, which is in memory.
-const PIECE_BYTES: usize = 4 << 20;
+pub(super) const PIECE_BYTES: usize = 4 << 20;
 
 #[derive(Clone, Copy)]
 pub enum Outcome {
@@ -65,6 +64,11 @@ impl Shipment {
         if !can_read || is_shipped_by_another {
             return Ok((Outcome::Shipped(last), listing));
         }
+        let log = listing.log(self.timeline);
+        let continued = &log[..log.partition_point(|file| file.last.index <= last.index)];
+        if last != self.applied && divergence(continued, &self.wal, self.applied).is_some() {
+            return Ok((Outcome::Diverged, listing));
+        }
         listing.add(self.write_after(last)?.into_iter().map(|file| (self.timeline, file)));
         Ok((Outcome::Shipped(self.applied), listing))
     }
@@ -107,13 +111,4 @@ impl Shipment {
         }
         Ok(written)
     }
-}
-
-/// Returns the latest time of any command in seconds, or 0.
-fn latest_time(entries: &[(LogId, Bytes)]) -> i64 {
-    let time_ms = |(_, payload): &(LogId, Bytes)| match Entry::decode(payload) {
-        Ok(Entry::Command(command)) => command.stamp.as_ref().map(|stamp| stamp.time_ms),
-        _ => None,
-    };
-    entries.iter().filter_map(time_ms).fold(0, i64::max) / 1000
 }

@@ -22,6 +22,9 @@ pub(super) struct Retention {
     pub(super) window: Duration,
     /// Number of the newest backups that stay, whatever the options say.
     pub(super) spared: usize,
+    /// The time of the last write that the cluster has lost. The backups up to it stay, and so does the log of
+    /// earlier timelines.
+    pub(super) held_until: Option<i64>,
 }
 
 #[derive(Default)]
@@ -55,7 +58,9 @@ impl Retention {
 
         let mut verdict = Verdict::default();
         for (position, file) in candidates.into_iter().enumerate() {
-            if chosen.contains(&file) || needed.contains(&file) || position < self.spared {
+            let is_held = self.held_until.is_some_and(|until| file.time <= until);
+            if is_held || chosen.contains(&file) || needed.contains(&file) || position < self.spared
+            {
                 verdict.kept.push(file);
             } else {
                 verdict.expired.push(file.name());
@@ -66,6 +71,10 @@ impl Retention {
         let mut remaining = listing.backups.clone();
         remaining.retain(|file| !verdict.expired.contains(&file.name()));
         for timeline in timelines {
+            let is_current = listing.log(timeline).iter().any(|file| file.is_mark_of(&new));
+            if self.held_until.is_some() && !is_current {
+                continue;
+            }
             let paths = expired_log(listing, &remaining, &catalog, timeline, window_start);
             verdict.expired.extend(paths);
         }

@@ -135,7 +135,7 @@ fn world(seed: u64, interval: i64, window: i64, keep: [usize; 3]) -> World {
         (BackupsKept { hourly, daily, weekly }, Duration::from_secs(window as u64));
     World {
         rng: StdRng::seed_from_u64(seed),
-        retention: Retention { keep, window, spared: 0 },
+        retention: Retention { keep, window, spared: 0, held_until: None },
         interval,
         now: BEGINNING,
         clock_error: 0,
