@@ -15,7 +15,8 @@
 //! | [`DataDir`] | opens and locks it, and moves the files of earlier releases to `member` ([`layout`]) |
 //! | [`DataDirBuilder`] | fills a new one from other data, such as a snapshot |
 //! | [`Replacement`] | replaces a member's files, and keeps the old ones |
-//! | [`markers`] | lists the small files, and which of them survive that |
+//! | [`OldCopy`] | finds those again |
+//! | [`markers`] | lists the small files, and which of them survive a replacement |
 //!
 //! Other files in the data directory are left alone.
 
@@ -33,6 +34,7 @@ pub use builder::DataDirBuilder;
 pub use contents::Contents;
 pub use error::DataDirError;
 pub use layout::{member_folder, pki_folder, unused_name, wal_folder};
+pub use old_copies::OldCopy;
 pub use owner::Owner;
 pub use replacement::{Reason, Replacement};
 
@@ -42,6 +44,7 @@ mod error;
 mod layout;
 mod log_dir;
 pub mod markers;
+pub mod old_copies;
 mod owner;
 mod replacement;
 

@@ -359,6 +359,11 @@ fn spawn_monitor_tasks(
 ) {
     monitor.publish_report(report);
     tokio::spawn(monitor::activity::keep_sampling(monitor.clone(), wal.clone()));
+    tokio::spawn(monitor::old_copies::keep_listing(
+        monitor.state.clone(),
+        config.data_dir.clone(),
+        config.wal_dir.clone(),
+    ));
     tokio::spawn(monitor::other_clusters::keep_searching(monitor.clone()));
     tokio::spawn(monitor::wear::keep_saving(monitor.state.clone()));
     if let Some(notify) = config.monitor.notify.clone() {

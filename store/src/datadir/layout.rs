@@ -14,14 +14,13 @@ use std::io::ErrorKind;
 use std::os::unix::fs::symlink;
 use std::path::{Path, PathBuf};
 
+use super::old_copies::OF_ETCD;
 use super::{
     DataDirError, Identity, LOCK, Lock, VERSION, io_error, lock, lock_without_pid, make_dir,
     read_version,
 };
 
 pub(super) const MEMBER: &str = "member";
-/// Prefix of the new name of etcd's folder `member`.
-pub(super) const ETCD_PREFIX: &str = "member.etcd-";
 /// Names of the log, the snapshot files and the engine.
 pub(super) const PARTS: [&str; 3] = ["wal", "snap", "db"];
 /// Extensions that the engine and the log have while they are replaced, or after they were damaged.
@@ -137,7 +136,7 @@ fn move_to_member(path: &Path) -> Result<Lock, DataDirError> {
             File::create(&version).map_err(|error| io_error("create", &version, error))?;
         }
         if member.exists() && !is_created_by_kvd(&member) && !names(&member)?.is_empty() {
-            let aside = unused_name(path, ETCD_PREFIX);
+            let aside = unused_name(path, OF_ETCD);
             rename(&member, &aside)?;
             tracing::warn!(
                 aside = %aside.display(),

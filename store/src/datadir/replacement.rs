@@ -11,8 +11,11 @@
 use std::fs;
 use std::path::{Path, PathBuf};
 
-use super::layout::{self, ETCD_PREFIX, member_folder, unused_name, wal_folder};
+use super::layout::{self, member_folder, unused_name, wal_folder};
 use super::markers::{self, Lifetime, UNFINISHED};
+use super::old_copies::{
+    BEFORE_JOIN, BEFORE_RECOVER, BEFORE_REPAIR, BEFORE_RESTORE, OF_ETCD, REMOVED_MEMBER,
+};
 use super::{DataDirBuilder, DataDirError, Identity, Owner, VERSION, builder, io_error, log_dir};
 
 /// The staging folders. Earlier releases leave the same ones behind.
@@ -38,13 +41,13 @@ impl Reason {
     /// Returns the name that the present files would be kept under.
     pub fn old_folder(self, data_dir: &Path) -> PathBuf {
         match self {
-            Self::Takeover => unused_name(data_dir, ETCD_PREFIX),
-            Self::Repair => data_dir.join("before-repair"),
-            Self::Restore => unused_name(data_dir, "before-restore-"),
-            Self::Recover => unused_name(data_dir, "before-recover-"),
-            Self::Join => unused_name(data_dir, "before-join-"),
+            Self::Takeover => unused_name(data_dir, OF_ETCD),
+            Self::Repair => data_dir.join(BEFORE_REPAIR),
+            Self::Restore => unused_name(data_dir, BEFORE_RESTORE),
+            Self::Recover => unused_name(data_dir, BEFORE_RECOVER),
+            Self::Join => unused_name(data_dir, BEFORE_JOIN),
             Self::Rejoin(id) => {
-                let named = data_dir.join(format!("removed-member-{id:x}"));
+                let named = data_dir.join(format!("{REMOVED_MEMBER}{id:x}"));
                 if named.exists() { Self::Join.old_folder(data_dir) } else { named }
             }
         }
@@ -140,7 +143,7 @@ impl Replacement {
         if !staging.ends_with(FOR_TAKEOVER) {
             return Ok(None);
         }
-        let numbered = (1_u64..).map(|number| data_dir.join(format!("{ETCD_PREFIX}{number}")));
+        let numbered = (1_u64..).map(|number| data_dir.join(format!("{OF_ETCD}{number}")));
         Ok(numbered.take_while(|path| path.exists()).last())
     }
 

@@ -144,6 +144,35 @@ async fn the_report_of_a_dropped_end_has_the_command_that_restores_it() {
     assert_eq!(keys(&cluster, 0).await, ["torn"]);
 }
 
+#[tokio::test]
+#[ignore = "slow"]
+async fn the_command_of_doctor_deletes_old_copies_and_spares_the_current_wal() {
+    let wal_dir = tempfile::tempdir().unwrap();
+    let mut cluster = start(1, &[SELF_REPAIR, &format!("--wal-dir={}", wal_dir.path().display())]);
+    put(&cluster, 0, "first", 10).await;
+    cluster.stop(0).unwrap();
+    run_kvd(&cluster.node(0).data_dir(), "recover --yes --foreground --data-dir .").unwrap();
+    cluster.start_again(0).unwrap();
+    tear_end(&mut cluster, "kept", "torn").await;
+    cluster.start_again(0).unwrap();
+
+    let advice = async || {
+        let report = kvctl(&cluster, "doctor");
+        Some(report.split_once("run this on n1: ")?.1.lines().next()?.replace("sudo ", ""))
+    };
+    let command = cluster.wait("doctor lists the copies", advice).await.unwrap();
+    assert!(command.contains("before-recover-1") && command.contains("wal.damaged-1"), "{command}");
+    assert!(std::process::Command::new("sh").args(["-c", &command]).status().unwrap().success());
+    assert!(files_in(wal_dir.path()).iter().all(|path| path.is_dir()));
+    let is_gone = async || (!doctor(&cluster).contains("old copies")).then_some(());
+    cluster.wait("doctor lists no copy", is_gone).await.unwrap();
+
+    put(&cluster, 0, "later", 10).await;
+    cluster.kill(0).unwrap();
+    cluster.start_again(0).unwrap();
+    assert_eq!(keys(&cluster, 0).await, ["first", "kept", "later"]);
+}
+
 /// Its log ends before the others were added, and it must not carry on as a second cluster.
 #[tokio::test]
 #[ignore = "slow"]

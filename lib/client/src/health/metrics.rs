@@ -63,6 +63,17 @@ pub struct MemberMetrics {
     /// The running members of other clusters that this member knows of.
     pub sightings: Vec<Sighting>,
     pub repairs: Repairs,
+    pub old_copies: Vec<OldCopy>,
+}
+
+/// Files that a member has set aside.
+#[derive(Clone, Debug, Default, Deserialize, PartialEq, Serialize)]
+#[serde(default)]
+pub struct OldCopy {
+    pub path: String,
+    pub bytes: u64,
+    /// Deletes it on the member's machine.
+    pub command: String,
 }
 
 /// Bytes that a member has written to its disk.
@@ -203,6 +214,10 @@ impl MemberMetrics {
         self.lost_data = remote("kvd_network_peer_lost_data{").or(self.lost_data);
         self.connected_peers.extend(remote("etcd_network_active_peers{"));
         self.sightings.extend(Sighting::from_series(name));
+        if let Some([command, path]) = label_values(name, "kvd_old_copy_bytes", ["command", "path"])
+        {
+            self.old_copies.push(OldCopy { path, bytes: value as u64, command });
+        }
         let standby = between(name, "kvd_standby{member_id=\"", "\"}");
         self.standbys.extend(standby.and_then(|id| u64::from_str_radix(id, 16).ok()));
         let unreachable = between(name, "kvd_network_peer_unreachable{reason=\"", "\"}");

@@ -17,7 +17,7 @@ mod survey;
 
 pub use findings::{FSYNC_S_MAX, Finding, Severity, State, Topic};
 pub use lost_writes::LostWrites;
-pub use metrics::{Backups, Disk, MemberMetrics, Wear, fsync_quantile};
+pub use metrics::{Backups, Disk, MemberMetrics, OldCopy, Wear, fsync_quantile};
 pub use repairs::{LastRepair, REPAIR_MEMORY_DAYS, Repairs};
 pub use sighting::{Age, Sighting};
 pub use summary::COLUMNS;

@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 
 use anyhow::{bail, ensure};
 use base::text;
-use store::datadir::{Identity, Reason, Replacement, unused_name, wal_folder};
+use store::datadir::{Identity, Reason, Replacement, old_copies, unused_name, wal_folder};
 
 use super::arguments::Arguments;
 use super::machine::Machine;
@@ -14,9 +14,6 @@ use super::own_data::OwnData;
 use super::{confirm, print_line, quoted, systemd};
 use crate::config::Config;
 use crate::net::tls::pki::Authority;
-
-/// A number follows this name in the data directory.
-const AUTHORITY_PREFIX: &str = "ca-before-join-";
 
 /// Refuses to create the old member's `--wal-dir` again: the new log would vanish when its disk is mounted.
 pub(super) fn check_log_disk(
@@ -105,7 +102,7 @@ pub(super) fn keep_authority(machine: &Machine, new: &Authority) -> anyhow::Resu
     let old = Authority::read(&machine.pki_dir()).ok().filter(|old| !old.has_key_of(new));
     let Some(old) = old else { return Ok(()) };
 
-    let aside = unused_name(&machine.data_dir, AUTHORITY_PREFIX);
+    let aside = unused_name(&machine.data_dir, old_copies::CA_BEFORE_JOIN);
     old.write(&aside)?;
     print_line(&format!("The cluster has another CA. The old one is in {}.", quoted(&aside)));
     Ok(())

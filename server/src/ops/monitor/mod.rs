@@ -12,6 +12,7 @@
 
 pub mod activity;
 pub mod notify;
+pub mod old_copies;
 pub mod other_clusters;
 mod report;
 mod survey;
@@ -25,7 +26,7 @@ use std::time::Duration;
 use futures_util::future::BoxFuture;
 use proto::etcdserverpb::StatusResponse;
 use rustix::fs::{FsWord, statfs};
-use store::datadir::{markers, wal_folder};
+use store::datadir::{OldCopy, markers, wal_folder};
 
 use self::notify::SentNotifications;
 use self::report::CertificateFiles;
@@ -47,6 +48,8 @@ const SURVEY_AGE_MAX: Duration = Duration::from_secs(1);
 pub struct MonitorState {
     pub wear: WearCounter,
     pub repairs: Arc<Repairs>,
+    /// Each with its size in bytes.
+    pub old_copies: Mutex<Vec<(OldCopy, u64)>>,
     /// Reason why the last notification was not delivered.
     pub notify_error: Mutex<Option<String>>,
     /// An advertised address that this machine no longer has.
@@ -79,6 +82,7 @@ impl MonitorState {
         MonitorState {
             wear: WearCounter::load(markers::WEAR.path(dir), config.monitor.endurance_bytes),
             repairs,
+            old_copies: Mutex::default(),
             notify_error: Mutex::default(),
             lost_address: Mutex::default(),
             activity: Mutex::default(),

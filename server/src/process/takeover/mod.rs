@@ -35,7 +35,9 @@ use base::text;
 use etcd_data::{Error, SourceData, check_free_space, needed_bytes};
 use store::Fatal;
 use store::boot::{self, InitProgress};
-use store::datadir::{DataDir, Identity, Reason, Replacement, markers, member_folder, unused_name};
+use store::datadir::{
+    DataDir, Identity, Reason, Replacement, markers, member_folder, old_copies, unused_name,
+};
 
 pub use self::etcd_member::EtcdMember;
 use self::meeting::Meeting;
@@ -168,7 +170,7 @@ pub fn warn_of_database_of_etcd(data_dir: &DataDir) {
 fn rollback_command(path: &Path, etcd_files: &Path) -> String {
     let absolute = |path: &Path| std::path::absolute(path).unwrap_or_else(|_| path.to_owned());
     let path = &absolute(path);
-    let names = [member_folder(path), unused_name(path, "member.kvd-"), absolute(etcd_files)];
+    let names = [member_folder(path), unused_name(path, old_copies::OF_KVD), absolute(etcd_files)];
     let [member, own, etcd_files] = names.map(text::shell_word);
     format!("mv {member} {own} && mv {etcd_files} {member}")
 }

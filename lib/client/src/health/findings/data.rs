@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use base::suggest::kvctl_at;
 use base::text::{self, humanize_bytes};
 
-use super::{Finding, Severity, Topic};
+use super::{Finding, Severity, Topic, old_copies};
 use crate::health::{Disk, Member, MemberAnswer, Survey};
 
 /// Used percentage of the quota from which on there is a warning.
@@ -205,10 +205,13 @@ pub(super) fn full_disks(survey: &Survey) -> Vec<Finding> {
             ),
             _ => return None,
         };
-        let fix = format!(
+        let mut fix = format!(
             "free some space on its machine: '\0df -h\0' shows the disks, '\0journalctl \
              --vacuum-size=50M\0' shrinks the journal; or \0kvctl compaction {revision}\0, or delete keys"
         );
+        if let Some(first) = old_copies::make_room(survey, member, answer) {
+            fix = format!("{first}. Otherwise, {fix}");
+        }
         Some(Finding::new(severity, what, why, fix).notify("disk-space", Some(member)))
     };
     survey.answering().filter_map(to_finding).collect()

@@ -7,6 +7,7 @@ mod backups;
 mod data;
 mod members;
 mod network;
+mod old_copies;
 mod repairs;
 mod revocations;
 mod security;
@@ -167,6 +168,7 @@ const RULES: &[fn(&Survey) -> Vec<Finding>] = &[
     backups::missing,
     backups::gaps,
     data::short_history,
+    old_copies::unused,
 ];
 
 impl Survey {

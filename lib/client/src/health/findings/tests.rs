@@ -1,6 +1,7 @@
 //! Tests each rule on a cluster with one problem, and all of them on one without.
 
 mod network;
+mod old_copies;
 
 use proto::etcdserverpb::{ResponseHeader, StatusResponse};
 
@@ -29,6 +30,7 @@ fn cluster() -> Survey {
 fn answer(member_id: u64) -> MemberAnswer {
     let metrics = MemberMetrics {
         repairs: Default::default(),
+        old_copies: Vec::new(),
         unreachable_peers: Vec::new(),
         leader_priority: 0.0,
         sightings: Vec::new(),

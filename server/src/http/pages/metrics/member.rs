@@ -150,6 +150,20 @@ impl MemberMetrics {
         }
     }
 
+    /// Writes the files that were set aside. kvctl relies on the order of the labels.
+    pub fn old_copies(&self, text: &mut MetricsPage) {
+        let name = "kvd_old_copy_bytes";
+        let copies = panics::lock(&self.monitor.old_copies);
+
+        if !copies.is_empty() {
+            text.family(name, "gauge", "Size of an old copy of the member's files in bytes.");
+        }
+        for (copy, bytes) in copies.iter() {
+            let path = copy.name().display().to_string();
+            text.series(name, &[("command", &copy.removal_command()), ("path", &path)], *bytes);
+        }
+    }
+
     /// Writes the running members of other clusters. kvctl relies on the order of the labels.
     pub fn other_clusters(&self, text: &mut MetricsPage) {
         let name = "kvd_other_cluster_member";

@@ -17,6 +17,7 @@ pub fn page(sources: &MemberMetrics) -> String {
     sources.other_clusters(&mut text);
     sources.lost_writes(&mut text);
     sources.repairs(&mut text);
+    sources.old_copies(&mut text);
     sources.elections(&mut text);
     sources.backups(&mut text);
     sources.history(&mut text);
