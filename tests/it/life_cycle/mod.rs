@@ -30,7 +30,7 @@ const ADVICE: &[(&str, &[Action])] = &[
     ("`kvd recover --data-dir", &[Action::Recover]),
     ("kvutl repair ", &[Action::Repair]),
     ("run kvd init --foreground --data-dir", &[Action::Init]),
-    ("start the member, which finishes", &[Action::Start]),
+    ("start the member, which ", &[Action::Start]),
     ("start and stop the member once", &[Action::Start]),
     ("start kvd on it once", &[Action::Start]),
     ("`kvutl migrate --from", &[Action::MoveAway, Action::Migrate]),

@@ -48,7 +48,14 @@ impl Defrag {
             engine: Default::default(),
             stall: Duration::MAX,
         };
-        let file_failure = |fatal: Fatal| failed(Failure::of_files(&fatal));
+        let file_failure = |fatal: Fatal| {
+            let mut failure = Failure::of_files(&fatal);
+            if matches!(fatal, Fatal::Engine(_)) {
+                let dir = base::text::shell_word(&self.data_dir);
+                failure.message += &format!("; run 'kvutl repair {dir}' first");
+            }
+            failed(failure)
+        };
         let opened = boot::open_engine_read_only(&paths.db, StoreOptions::default());
         let has_engine = match opened {
             Err(OpenError::OtherFormat) => {

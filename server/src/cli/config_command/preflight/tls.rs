@@ -1,5 +1,7 @@
 //! Checks of certificates, keys, authorities and revocation lists.
 
+use std::fs::File;
+use std::io::ErrorKind;
 use std::os::unix::fs::MetadataExt as _;
 use std::path::Path;
 use std::time::SystemTime;
@@ -63,10 +65,17 @@ fn check_own_certificate(
     now: SystemTime,
 ) {
     let OwnCertificate { cert_option, key_option, key_pair: pair, urls } = *own;
+    let is_in_pki_dir =
+        pair.cert.parent().is_some_and(|dir| Some(dir) == context.config.join.pki_dir.as_deref());
+    let is_denied = File::open(&pair.key).is_err_and(|it| it.kind() == ErrorKind::PermissionDenied);
+    let remedy = |usual: String| match is_in_pki_dir && !is_denied {
+        true => "start the member, which issues a new certificate".to_owned(),
+        false => usual,
+    };
     let chain = match x509::certificates(&pair.cert) {
         Ok(chain) => chain,
         Err(error) => {
-            context.problem(cert_option, error.reason, error.remedy);
+            context.problem(cert_option, error.reason, remedy(error.remedy.to_string()));
             return;
         }
     };
@@ -77,7 +86,7 @@ fn check_own_certificate(
         context.warning(key_option, what);
     }
     if let Err(error) = x509::key_pair(&pair.cert, &pair.key) {
-        context.problem(key_option, error.reason, error.remedy);
+        context.problem(key_option, error.reason, remedy(error.remedy.to_string()));
     }
     for (at, der) in chain.iter().enumerate() {
         let Some(certificate) = CertificateInfo::read(der) else {
