@@ -63,7 +63,7 @@ impl SnapshotAhead {
     }
 
     /// Describes the contradiction if no leader can have sent the file. The only voter is its own leader,
-    /// and any other member records a leader's term before that leader finds out what it lacks.
+    /// and any other member saves a leader's term before it accepts a file from that leader.
     pub fn contradiction(&self, member_id: u64) -> Option<String> {
         let is_impossible = self.is_of_only_voter(member_id) || self.applied.term > self.log_term;
         is_impossible.then(|| {

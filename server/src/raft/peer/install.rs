@@ -46,6 +46,7 @@ impl Installer {
         path: PathBuf,
         on_accepted: impl FnOnce(),
     ) -> Result<SnapshotResponse<Types>, Status> {
+        self.save_term(vote).await?;
         let install_guard = self.snapshots.installing().await;
         let snapshots = self.snapshots.clone();
         let accept = move || snapshots.accept(&path, types::check_membership);
@@ -79,6 +80,19 @@ impl Installer {
         let (log, upto) = (self.log.clone(), types::log_id(&last).index);
         tokio::task::spawn_blocking(move || log.wait_flushed(upto)).await.map_err(stopped)?;
         Ok(vote)
+    }
+
+    /// The file may be the first message from this leader. A start takes a file from a term that the log
+    /// does not know as proof that the log has gone back in time.
+    async fn save_term(&self, vote: VoteOf<Types>) -> Result<(), Status> {
+        let heartbeat = AppendEntriesRequest {
+            vote,
+            prev_log_id: None,
+            entries: Vec::new(),
+            leader_commit: None,
+        };
+        // If it is rejected, this member is in a later term already.
+        self.raft.append_entries(heartbeat).await.map(drop).map_err(stopped)
     }
 
     async fn prepare_and_install(
