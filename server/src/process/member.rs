@@ -99,6 +99,8 @@ pub struct Member {
     pub founders: Option<BTreeMap<u64, Node>>,
     /// See [`takeover::read_record`].
     pub takeover: Option<String>,
+    /// True if `--force-new-cluster` has acted at this start.
+    pub was_forced: bool,
     /// Holds the lock of the directory while the member runs.
     _data_dir: DataDir,
     pub wal: Wal,
@@ -179,13 +181,14 @@ impl Member {
             replaced.unwrap_or_else(|fatal| stop::fatal(&fatal));
         }
         let term = vote.map_or(0, |vote| vote.leader_id.term);
-        new_cluster::force_once(config, identity.member_id, term, &wal, &store)?;
+        let was_forced = new_cluster::force_once(config, identity.member_id, term, &wal, &store)?;
         Ok(Self {
             identity,
             incarnation,
             announced_urls: Default::default(),
             founders,
             takeover,
+            was_forced,
             log: raft::Log::new(wal.clone(), vote, recovered.committed),
             wal,
             history: Arc::new(history(config, &data_dir, &store)),

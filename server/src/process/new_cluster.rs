@@ -38,14 +38,14 @@ pub fn left_over_warning(config: &Config) -> Option<String> {
 }
 
 /// Carries out the option, if this start has it and the last one did not. `term` is the one of the
-/// member's last vote.
+/// member's last vote. Returns true if the option has acted.
 pub fn force_once(
     config: &Config,
     member_id: u64,
     term: u64,
     wal: &Wal,
     store: &Store,
-) -> anyhow::Result<()> {
+) -> anyhow::Result<bool> {
     let mark = markers::FORCED.path(&config.data_dir);
     match (config.force_new_cluster, left_over_warning(config)) {
         (false, None) => {}
@@ -57,9 +57,10 @@ pub fn force_once(
             // The mark is last: after a crash before it, the next start finds no other member.
             remove_others(config, member_id, term, wal, store)?;
             create_durably(&mark).with_context(|| format!("cannot write {}", mark.display()))?;
+            return Ok(true);
         }
     }
-    Ok(())
+    Ok(false)
 }
 
 fn create_durably(file: &Path) -> std::io::Result<()> {

@@ -221,7 +221,7 @@ impl Member {
             self.wal.clone(),
             parts.waker.clone(),
         );
-        let backup_state = Arc::<backup::BackupState>::default();
+        let backup_state = Arc::new(backup::BackupState::new(self.was_forced));
         let receivers = std::mem::take(&mut parts.completion_receivers).into_iter();
         let runtimes = receivers.map(|completions| {
             let (sender, connections) = mpsc::unbounded_channel();

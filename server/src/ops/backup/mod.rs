@@ -73,7 +73,15 @@ pub struct BackupState {
     shared_backup_time: AtomicI64,
     /// Set once the target has been checked for [`lost_writes`].
     first_check: OnceCell<()>,
+    /// True if `--force-new-cluster` has acted at this start, so any loss is deliberate.
+    was_forced: bool,
     pub stretch: std::sync::Mutex<Option<log::Stretch>>,
+}
+
+impl BackupState {
+    pub fn new(was_forced: bool) -> Self {
+        Self { was_forced, ..Self::default() }
+    }
 }
 
 #[derive(Clone)]

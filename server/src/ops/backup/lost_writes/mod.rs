@@ -98,7 +98,7 @@ impl BackupTask {
     /// Checks the target, unless this process has done so. Waits for a quorum.
     pub(super) async fn check_target_once(&self) -> anyhow::Result<()> {
         let check = || async {
-            let is_forced = self.member.force_new_cluster;
+            let is_forced = self.state.was_forced;
             if is_forced {
                 until_stored(|| self.end_timeline()).await?;
             }
