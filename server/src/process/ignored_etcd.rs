@@ -4,6 +4,7 @@
 //! that kvd would ignore, and the member must have no data of kvd yet.
 
 use std::fs;
+use std::io::ErrorKind;
 use std::os::unix::fs::MetadataExt as _;
 use std::path::Path;
 
@@ -22,7 +23,8 @@ pub struct IgnoredEtcd {
     pub option: &'static str,
     pub why: String,
     pub remedy: String,
-    /// False for a member that joins, because it gets its data from the others.
+    /// False for a member that joins, because it gets its data from the others, and if etcd's directory
+    /// cannot be read.
     pub stops_start: bool,
 }
 
@@ -51,7 +53,9 @@ fn other_data_dir(
     stops_start: bool,
 ) -> Option<IgnoredEtcd> {
     let has_data = matches!(Contents::of(&etcd.data_dir), Ok(Contents::Etcd(_)));
-    if !has_data || is_same(&etcd.data_dir, &config.data_dir) {
+    let is_unreadable =
+        fs::read_dir(&etcd.data_dir).is_err_and(|it| it.kind() == ErrorKind::PermissionDenied);
+    if !(has_data || is_unreadable) || is_same(&etcd.data_dir, &config.data_dir) {
         return None;
     }
 
@@ -70,9 +74,10 @@ fn other_data_dir(
             "with these settings, etcd keeps its data in {of_etcd}, but kvd would use {of_kvd} {cause}"
         ),
         remedy: format!(
-            "to take over etcd's data, set {setting}={of_etcd} for kvd. If that data is obsolete, move it away"
+            "to take over etcd's data, set {setting}={of_etcd} for kvd. To use {of_kvd} instead, \
+             name it in etcd's setting too, or move the obsolete data away"
         ),
-        stops_start,
+        stops_start: stops_start && has_data,
     })
 }
 
