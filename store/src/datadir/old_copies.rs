@@ -33,14 +33,15 @@ const NAMES: [&str; 8] = [
     REMOVED_MEMBER,
 ];
 const NAMES_IN_MEMBER: [&str; 3] = ["wal.damaged-", "db.damaged-", "db.damaged"];
+const NAMES_IN_PKI: [&str; 2] = ["ca.crt.damaged", "ca.key.damaged"];
 
-/// Files that the member no longer uses.
+/// Files that the member does not use.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum OldCopy {
     /// A folder or a link. `log` is the link, there or in it, that leads to an old log elsewhere.
     SetAside { path: PathBuf, log: Option<PathBuf> },
     /// A folder of `--wal-dir` with a log to which no link leads.
-    Log(PathBuf),
+    Log { folder: PathBuf, own_wal: PathBuf },
 }
 
 impl OldCopy {
@@ -68,8 +69,12 @@ impl OldCopy {
             is_new
         };
 
+        let pki = super::pki_folder(&data_dir);
         let mut copies = Vec::new();
-        for path in [named(&data_dir, &NAMES), named(&member, &NAMES_IN_MEMBER)].concat() {
+        for path in
+            [named(&data_dir, &NAMES), named(&member, &NAMES_IN_MEMBER), named(&pki, &NAMES_IN_PKI)]
+                .concat()
+        {
             if path.is_symlink() {
                 if is_another_log(&path) {
                     copies.push(Self::SetAside { log: Some(path.clone()), path });
@@ -85,7 +90,7 @@ impl OldCopy {
         while let Some(folder) = folders.pop() {
             folders.extend(named(&folder, &["kvd-"]).into_iter().filter(|it| !it.is_symlink()));
             if is_another_log(&folder) {
-                copies.push(Self::Log(folder));
+                copies.push(Self::Log { folder, own_wal: member.join("wal") });
             }
         }
         copies
@@ -95,7 +100,7 @@ impl OldCopy {
     pub fn name(&self) -> PathBuf {
         match self {
             Self::SetAside { path, .. } => path.clone(),
-            Self::Log(folder) => folder.join("*.wal"),
+            Self::Log { folder, .. } => folder.join("*.wal"),
         }
     }
 
@@ -106,10 +111,13 @@ impl OldCopy {
         };
         match self {
             Self::SetAside { path, .. } if path.is_symlink() => log_bytes(path),
+            Self::SetAside { path, .. } if path.is_file() => {
+                path.metadata().map_or(0, |file| file.len())
+            }
             Self::SetAside { path, log } => {
                 allocated_bytes(path) + log.as_deref().map_or(0, log_bytes)
             }
-            Self::Log(folder) => log_bytes(folder),
+            Self::Log { folder, .. } => log_bytes(folder),
         }
     }
 
@@ -126,7 +134,13 @@ impl OldCopy {
             Self::SetAside { path, log: Some(link) } => {
                 format!("{} && sudo rm -r {}", remove_log(link), shell_word(path))
             }
-            Self::Log(folder) => remove_log(folder),
+            // A later replacement may reuse the emptied folder, and the command may be run again.
+            Self::Log { folder, own_wal } => format!(
+                "sudo test ! {} -ef {} && {}",
+                shell_word(folder),
+                shell_word(own_wal),
+                remove_log(folder)
+            ),
         }
     }
 }
@@ -173,6 +187,7 @@ mod tests {
             "data/before-repair/VERSION",
             "data/before-join-1/VERSION",
             "data/ca-before-join-1/ca.key",
+            "data/pki/ca.key.damaged",
             "data/removed-member-8a3c/VERSION",
             "data/member/wal.damaged-3/1.wal",
             "data/member/db.damaged-1/heap",

@@ -9,6 +9,7 @@
 
 use std::collections::BTreeSet;
 use std::fs;
+use std::io::ErrorKind;
 use std::os::unix::fs::DirBuilderExt as _;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, SystemTime};
@@ -117,8 +118,13 @@ impl Authority {
 
     /// True if the directory has a part of a CA, but no certificate with its key.
     pub fn is_damaged(dir: &Path) -> bool {
-        let has_part = [CA_CERTIFICATE, CA_KEY].iter().any(|name| dir.join(name).exists());
-        has_part && !Self::read(dir).is_ok_and(|stored| stored.has_key_of(&stored))
+        let files = [CA_CERTIFICATE, CA_KEY].map(|name| dir.join(name));
+        let is_denied = |file: &PathBuf| {
+            fs::File::open(file).is_err_and(|it| it.kind() == ErrorKind::PermissionDenied)
+        };
+        files.iter().any(|file| file.exists())
+            && !files.iter().any(is_denied)
+            && !Self::read(dir).is_ok_and(|stored| stored.has_key_of(&stored))
     }
 
     /// Writes the CA into a directory, unless it is there. The certificates of another CA are removed.
