@@ -48,6 +48,7 @@ pub(super) fn run(
     let wants_standby = arguments.settings.given("standby").map(|_| config.join.is_standby);
     let mut request = JoinRequest { data, wants_standby, ..JoinRequest::new(&token, &config) };
     if machine.data == OwnData::Damaged {
+        old_member::ask_about_unknown_data(arguments, machine)?;
         request.revoked = old_revocations(machine);
     }
     let admission =

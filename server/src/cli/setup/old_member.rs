@@ -62,6 +62,23 @@ pub(super) fn ask_to_set_aside(
     }
 }
 
+/// The cluster cannot tell whether such data is its own. Without a terminal, the damage must not block the join.
+pub(super) fn ask_about_unknown_data(
+    arguments: &Arguments,
+    machine: &Machine,
+) -> anyhow::Result<()> {
+    print_line(&format!(
+        "This machine has a member that has lost its IDs, so its data may be that of another cluster. \
+         Joining moves it to {}; kvd recover --check shows what it holds.",
+        quoted(&Reason::Join.old_folder(&machine.data_dir))
+    ));
+    ensure!(
+        arguments.assumes_yes || confirm("Set the data aside and join?") != Some(false),
+        "nothing was changed"
+    );
+    Ok(())
+}
+
 fn seconds_since_last_write(machine: &Machine) -> Option<u64> {
     let segments = log_segments(&wal_folder(&machine.data_dir));
     let newest = segments.iter().filter_map(|file| file.metadata().ok()?.modified().ok()).max()?;
