@@ -51,8 +51,7 @@ pub enum DataDirError {
     )]
     ForeignFile { path: PathBuf, found: &'static str },
     #[error(
-        "the files in {} were being replaced when that was interrupted: start the member, which \
-         finishes the replacement", path.display()
+        "the replacement of the files in {} was interrupted: start the member, which finishes it", path.display()
     )]
     Interrupted { path: PathBuf },
     #[error(

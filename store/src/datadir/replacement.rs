@@ -209,9 +209,10 @@ pub(super) fn discard_leftovers(data_dir: &Path) {
     }
 }
 
-/// The mark goes last, so that a part of the files never passes for all of them.
+/// `VERSION` goes first, so that a part of the files never passes for all of them.
 fn discard(data_dir: &Path, staging: &Path) -> Result<(), DataDirError> {
     layout::check_unused(staging)?;
+    builder::remove(&member_folder(staging).join(VERSION))?;
     remove_member_folder(data_dir, &member_folder(staging))?;
     builder::remove(staging)
 }

@@ -61,9 +61,7 @@ pub(super) fn read_settings(
     let mut settings =
         merge_sources(flags, problems, variables, |path| text::read(Path::new(path)));
     if let Some(problem) = settings.problems.drain(..).next() {
-        bail!(
-            "the member's current settings cannot be used: {problem}. If that file is damaged, move it away, and repeat this command"
-        );
+        bail!("the member's current settings cannot be used: {problem}");
     }
     settings.remove_given("config-file");
     Ok(settings)
