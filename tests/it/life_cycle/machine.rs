@@ -43,9 +43,10 @@ pub(super) enum Action {
     Repair,
     Defrag,
     SnapshotRestore,
+    Migrate,
     MoveAway,
     /// From the directory that was moved away.
-    Migrate,
+    MigrateMoved,
     /// No newer release exists, so this makes the format that of the present one again.
     Upgrade,
 }
@@ -54,7 +55,7 @@ impl Action {
     /// Returns the value that the action puts in place of the member's own.
     pub(super) fn brings(self) -> Option<&'static str> {
         match self {
-            Self::Restore | Self::SnapshotRestore => Some(BACKUP_VALUE),
+            Self::Restore | Self::SnapshotRestore | Self::Migrate => Some(BACKUP_VALUE),
             Self::Join => Some(CLUSTER_VALUE),
             _ => None,
         }
@@ -131,7 +132,13 @@ impl Machine {
             Action::Repair => format!("kvutl repair --yes {DATA_DIR}"),
             Action::Defrag => format!("kvutl defrag --data-dir {DATA_DIR}"),
             Action::SnapshotRestore => self.restore_line(DATA_DIR),
-            Action::Migrate => format!("kvutl migrate --from {CARD}/moved --data-dir {DATA_DIR}"),
+            Action::Migrate => format!(
+                "kvutl migrate --from backup.db --data-dir {DATA_DIR} {}",
+                self.cluster_flags()
+            ),
+            Action::MigrateMoved => {
+                format!("kvutl migrate --from {CARD}/moved --data-dir {DATA_DIR}")
+            }
             Action::MoveAway => {
                 self.rename("", "../moved");
                 return Outcome::Done;

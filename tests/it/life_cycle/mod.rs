@@ -10,7 +10,7 @@ use harness::has_programs;
 
 use self::machine::{Action, Machine, Outcome, Setup};
 
-const COMMANDS: [Action; 12] = [
+const COMMANDS: [Action; 13] = [
     Action::Start,
     Action::SelfRepair,
     Action::ConfigCheck,
@@ -23,6 +23,7 @@ const COMMANDS: [Action; 12] = [
     Action::Repair,
     Action::Defrag,
     Action::SnapshotRestore,
+    Action::Migrate,
 ];
 
 /// Words of a refusal, and the steps that they ask for. The first match counts.
@@ -33,7 +34,7 @@ const ADVICE: &[(&str, &[Action])] = &[
     ("start the member, which ", &[Action::Start]),
     ("start and stop the member once", &[Action::Start]),
     ("start kvd on it once", &[Action::Start]),
-    ("`kvutl migrate --from", &[Action::MoveAway, Action::Migrate]),
+    ("`kvutl migrate --from", &[Action::MoveAway, Action::MigrateMoved]),
     ("`kvutl snapshot restore` or `kvutl migrate` was stopped", &[Action::SnapshotRestore]),
     ("`kvd restore` or `kvd join` was stopped", &[Action::Restore]),
     ("give a new or empty one", &[Action::MoveAway, Action::SnapshotRestore]),
@@ -82,8 +83,10 @@ table! {
     two_moments: ByHand, [Join Restore Recover Repair];
     uncommitted_replacement: ByHand, [Start Init Up Join Restore Recover Check];
     interrupted_replacement: ByHand, [Start ConfigCheck Init Up Join Restore Recover Repair Defrag];
+    interrupted_takeover: Etcd, [Start Init Up Join Restore Recover Repair Defrag];
+    killed_before_the_exchange: ByHand, [Start Init Up Join Restore Recover Check];
     unfinished_restore: ByHand, [Join Restore];
-    unfinished_by_kvutl: ByHand, [Join Restore SnapshotRestore];
+    unfinished_by_kvutl: ByHand, [Join Restore SnapshotRestore Migrate];
     newer_format: ByHand, [];
     etcd: Etcd, [Start ConfigCheck];
 }
@@ -128,6 +131,9 @@ fn run_cell(machine: &Machine, command: Action, mut fatal_rename: Option<usize>)
 
         match (&outcome, action.brings()) {
             (Outcome::Refused(message), _) => {
+                if message.contains("and repeat this command") {
+                    pending.push(action);
+                }
                 let advice = ADVICE.iter().find(|(words, _)| message.contains(words));
                 pending.extend(advice.expect(&story).1.iter().rev());
             }
@@ -137,7 +143,9 @@ fn run_cell(machine: &Machine, command: Action, mut fatal_rename: Option<usize>)
         }
         if let Outcome::Serves(value) = &outcome {
             assert!(right_values.contains(&value.as_str()), "{story}");
-            return first.clone();
+            if pending.is_empty() {
+                return first.clone();
+            }
         }
     }
     panic!("{story}");

@@ -78,6 +78,20 @@ pub(super) fn interrupted_replacement(machine: &Machine) {
     machine.rename("member", "before-recover-1");
 }
 
+pub(super) fn interrupted_takeover(machine: &Machine) {
+    let mut member = machine.start();
+    machine.kvctl(&member, "get key");
+    member.stop();
+    fs::create_dir(machine.path("member.building")).unwrap();
+    machine.rename("member", "member.building/member");
+}
+
+/// On other file systems, 1.2.0 first gives the new files the name that is meant for the old ones.
+pub(super) fn killed_before_the_exchange(machine: &Machine) {
+    machine.restore_into("restoring");
+    machine.rename("restoring/member", "before-restore-1");
+}
+
 pub(super) fn unfinished_restore(machine: &Machine) {
     without_data(machine);
     machine.restore_into("restoring");
