@@ -66,7 +66,10 @@ pub(crate) async fn forget(session: &mut Session) -> Result<(), Failure> {
     let present = list(session).await?.into_iter().map(|target| printable(target.member_name));
     print::note(&match present.collect::<Vec<_>>().join(", ") {
         names if names.is_empty() => "The cluster expects no backups.".to_owned(),
-        names => format!("The cluster still expects backups, because of --backup-to at {names}."),
+        names => format!(
+            "Any alarm about lost writes is dismissed. The cluster still expects backups, because of \
+             --backup-to at {names}."
+        ),
     });
     Ok(())
 }

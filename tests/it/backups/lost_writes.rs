@@ -38,6 +38,7 @@ fn back_up(cluster: &Cluster) {
 fn stop_and_save_images(cluster: &mut Cluster) {
     stop(cluster);
     for node in cluster.member_indices().map(|member| cluster.node(member)) {
+        let _ = fs::remove_dir_all(node.dir().join("image"));
         let paths = [node.member_dir(), node.dir().join("image")];
         assert!(Command::new("cp").arg("-a").args(paths).status().unwrap().success());
     }
@@ -47,7 +48,8 @@ fn stop_and_put_images_back(cluster: &mut Cluster) {
     stop(cluster);
     for node in cluster.member_indices().map(|member| cluster.node(member)) {
         fs::remove_dir_all(node.member_dir()).unwrap();
-        fs::rename(node.dir().join("image"), node.member_dir()).unwrap();
+        let paths = [node.dir().join("image"), node.member_dir()];
+        assert!(Command::new("cp").arg("-a").args(paths).status().unwrap().success());
     }
 }
 
@@ -222,4 +224,34 @@ async fn going_back_on_purpose_raises_no_alarm() {
             cluster.node_mut(0).options_mut().args.clone_from(&usual_args);
         }
     }
+}
+
+#[tokio::test]
+#[ignore = "slow"]
+async fn an_image_that_returns_after_the_restore_leads_to_the_newest_writes() {
+    let directory = tempfile::tempdir().unwrap();
+    let mut cluster = start_with_log(1, directory.path(), &[]);
+    back_up(&cluster);
+    lose_write(&mut cluster, &[]).await;
+    start_with(&mut cluster, &[]).await;
+    expect_alarm_and_follow_it(&mut cluster).await;
+    write(&cluster.endpoint(0), "put after restore");
+    back_up(&cluster);
+
+    stop_and_put_images_back(&mut cluster);
+    start_with(&mut cluster, &[]).await;
+    back_up(&cluster);
+    expect_alarm_and_follow_it(&mut cluster).await;
+    assert_eq!(kvctl(&cluster, "get after --print-value-only"), "restore\n");
+}
+
+#[tokio::test]
+#[ignore = "slow"]
+async fn a_forgotten_force_new_cluster_does_not_silence_the_alarm() {
+    let directory = tempfile::tempdir().unwrap();
+    let mut cluster = start_with_log(1, directory.path(), &["--force-new-cluster"]);
+    back_up(&cluster);
+    lose_write(&mut cluster, &[]).await;
+    start_with(&mut cluster, &[]).await;
+    expect_alarm_and_follow_it(&mut cluster).await;
 }

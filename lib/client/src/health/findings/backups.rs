@@ -53,7 +53,9 @@ pub(super) fn lost_writes(survey: &Survey) -> Vec<Finding> {
         );
         Finding::new(Severity::Urgent, lost.to_string(), why, fix).notify("lost-writes", None)
     };
-    losses.into_iter().map(to_finding).collect()
+    let mut newest_first = Vec::from_iter(losses);
+    newest_first.sort_by_key(|lost| std::cmp::Reverse((lost.until, lost.revision)));
+    newest_first.into_iter().map(to_finding).collect()
 }
 
 pub(super) fn gaps(survey: &Survey) -> Vec<Finding> {

@@ -1,4 +1,8 @@
-//! Decides which range of a target has writes that the cluster lacks. Times are Unix times in seconds.
+//! Decides which ranges of a target have writes that the cluster lacks. Times are Unix times in seconds.
+
+use std::collections::BTreeMap;
+
+use store::snapshot::RESTORE_REVISION_BUMP;
 
 use crate::ops::backup::catalog::{Catalog, Range};
 use crate::ops::backup::listing::Listing;
@@ -15,21 +19,24 @@ pub(super) struct Evidence {
 }
 
 impl Evidence {
-    /// Returns the time after which writes are missing, and the range with them that reaches furthest.
-    pub(super) fn lost_range<'a>(
+    /// Returns the range that reaches furthest on each lost timeline, with the time after which writes are
+    /// missing. There are several if the same old copy was started more than once.
+    pub(super) fn lost_ranges<'a>(
         &self,
         listing: &Listing,
         catalog: &'a Catalog,
-    ) -> Option<(i64, &'a Range)> {
-        let lost = || {
-            catalog
-                .ranges
-                .iter()
-                .filter_map(|range| Some((self.lost_since(listing, range)?, range)))
-        };
-        let (_, furthest) = lost().max_by_key(|(_, range)| (range.revision, range.until))?;
-        let since = lost().map(|(since, _)| since).fold(furthest.until, i64::min);
-        Some((since, furthest))
+    ) -> Vec<(i64, &'a Range)> {
+        let mut by_timeline: BTreeMap<Option<Timeline>, (i64, &Range)> = BTreeMap::new();
+        for range in &catalog.ranges {
+            let Some(since) = self.lost_since(listing, range) else { continue };
+            let (earliest, furthest) =
+                by_timeline.entry(range.timeline()).or_insert((range.until, range));
+            *earliest = since.min(*earliest);
+            if (range.revision, range.until) > (furthest.revision, furthest.until) {
+                *furthest = range;
+            }
+        }
+        by_timeline.into_values().collect()
     }
 
     fn lost_since(&self, listing: &Listing, range: &Range) -> Option<i64> {
@@ -47,6 +54,18 @@ impl Evidence {
         let shared_times = ends.filter(|(_, revision)| *revision <= shared).map(|(time, _)| time);
         Some(shared_times.fold(self.known_until, i64::max))
     }
+}
+
+/// Returns the newest range of a cluster that looks like a restore of `lost`: all its backups are later, and
+/// at a raised revision.
+pub(super) fn successor<'a>(lost: &Range, all: &'a Catalog) -> Option<&'a Range> {
+    let follows = |range: &Range| {
+        let first = range.first().file;
+        first.time >= lost.until && first.revision - lost.revision >= RESTORE_REVISION_BUMP as i64
+    };
+    let is_successor = |id: u64| all.ranges.iter().filter(|it| it.cluster_id() == id).all(follows);
+    let later = all.ranges.iter().filter(|range| is_successor(range.cluster_id()));
+    later.max_by_key(|range| (range.revision, range.until))
 }
 
 /// Returns the highest revision that the log shows before an entry. A cluster begins with revision 1.

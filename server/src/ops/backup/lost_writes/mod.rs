@@ -25,7 +25,7 @@ use store::mvcc::Store;
 use tokio::time::{sleep, timeout};
 
 use self::evidence::Evidence;
-use super::catalog::Catalog;
+use super::catalog::{Catalog, Range};
 use super::listing::Listing;
 use super::log::ROUND_TIMEOUT;
 use super::log::comparison::divergence;
@@ -159,10 +159,10 @@ impl BackupTask {
         let (has_diverged, lost) =
             tokio::task::spawn_blocking(examine).await.map_err(|_| Unavailable::Stopped)?;
 
-        if let Some(writes) = lost
-            && !self.record_loss(Loss { writes, dismissed: is_deliberate.then(now) }).await?
-        {
-            return Ok(false);
+        for writes in lost {
+            if !self.record_loss(Loss { writes, dismissed: is_deliberate.then(now) }).await? {
+                return Ok(false);
+            }
         }
         for (_, cut) in cuts {
             cut.swap(&self.replica, None).await?;
@@ -177,7 +177,7 @@ impl BackupTask {
     }
 
     /// Returns whether the cluster has left `timeline`, and the writes that it lacks. Reads files.
-    fn examine(&self, listing: &Listing, timeline: Option<Timeline>) -> (bool, Option<LostWrites>) {
+    fn examine(&self, listing: &Listing, timeline: Option<Timeline>) -> (bool, Vec<LostWrites>) {
         let store = self.replica.store();
         let fork = timeline.and_then(|timeline| {
             let log = listing.log(timeline);
@@ -197,14 +197,21 @@ impl BackupTask {
 
         let mut catalog = Catalog::new(listing, i64::MAX);
         catalog.ranges.retain(|range| range.cluster_id() == self.identity.cluster_id);
-        let lost = evidence.lost_range(listing, &catalog).map(|(since, range)| LostWrites {
+        let mut lost = evidence.lost_ranges(listing, &catalog);
+
+        // Another cluster in the target proves nothing by itself, but it may continue what was lost.
+        let all = Catalog::new(listing, i64::MAX);
+        let successor = lost.iter().find_map(|(_, range)| evidence::successor(range, &all));
+        lost.extend(successor.map(|range| (range.first().file.time, range)));
+
+        let describe = |(since, range): (i64, &Range)| LostWrites {
             since,
             until: range.until,
             revision: range.revision,
             member: self.member.name.clone(),
-            command: remedy::restore_command(&self.member, &self.config, &catalog, range),
-        });
-        (fork.is_some(), lost)
+            command: remedy::restore_command(&self.member, &self.config, listing, range),
+        };
+        (fork.is_some(), lost.into_iter().map(describe).collect())
     }
 
     /// Returns the Unix time in seconds at which the member's data was created or restored.

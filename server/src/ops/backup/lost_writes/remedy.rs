@@ -4,15 +4,16 @@ use base::text::{self, Zone, shell_word};
 
 use crate::config::{BackupConfig, Config};
 use crate::ops::backup::catalog::{Catalog, Range};
+use crate::ops::backup::listing::Listing;
 
 /// The command restores the end of `range`, whatever the cluster adds to the target later.
 pub(super) fn restore_command(
     member: &Config,
     backup: &BackupConfig,
-    catalog: &Catalog,
+    listing: &Listing,
     range: &Range,
 ) -> String {
-    let mut words = vec!["kvd restore".to_owned(), source(backup, catalog, range)];
+    let mut words = vec!["kvd restore".to_owned(), source(backup, listing, range)];
 
     let is_service = std::env::var_os("NOTIFY_SOCKET").is_some();
     let is_managed = member.join.pki_dir.is_some();
@@ -41,11 +42,13 @@ pub(super) fn restore_command(
     words.join(" ")
 }
 
-fn source(backup: &BackupConfig, catalog: &Catalog, range: &Range) -> String {
+fn source(backup: &BackupConfig, listing: &Listing, range: &Range) -> String {
     if !range.has_log() {
         return shell_word(format!("{}/{}", backup.location, range.first().file.name()));
     }
 
+    let mut catalog = Catalog::new(listing, i64::MAX);
+    catalog.ranges.retain(|it| it.cluster_id() == range.cluster_id());
     // An earlier loss may have ended at the same revision.
     let by_revision = catalog.at_revision(range.revision);
     let goal = if by_revision.is_some_and(|(_, chosen)| chosen.end == range.end) {
