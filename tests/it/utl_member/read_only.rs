@@ -2,9 +2,8 @@
 
 use std::fs;
 use std::path::Path;
-use std::process::Command;
 
-use harness::Client;
+use harness::{Client, Cluster, ClusterOptions, Members as _, Node, Target};
 use proto::etcdserverpb::SnapshotRequest;
 
 use super::{Member, contents, hash, put, stdout_of, succeeds};
@@ -63,25 +62,39 @@ async fn read_only_commands_do_not_change_the_data() {
 
 /// A follower has such a file if it is killed before it installs the snapshot of the leader.
 #[tokio::test]
-async fn a_snapshot_file_beyond_the_log_is_no_damage() {
-    let mut member = Member::start().await;
-    assert!(member.node.stop().unwrap().success());
-    let (now, past) = (member.node.data_dir(), member.node.dir().join("past"));
-    assert!(Command::new("cp").arg("-a").args([&now, &past]).status().unwrap().success());
-    member.node.start_again().unwrap();
-    let mut client = Client::connect(&member.node.endpoint()).await.unwrap();
+async fn a_snapshot_file_beyond_the_log_is_no_damage_unless_its_term_is_unknown() {
+    let mut cluster = Cluster::start_with(ClusterOptions::stable(Target::Kvd, 3)).unwrap();
+    let leader = cluster.leader().await.unwrap();
+    let follower = (leader + 1) % 3;
+    let dir = cluster.node(follower).data_dir().display().to_string();
+    cluster.wait_converged().await.unwrap();
+
+    cluster.kill(follower).unwrap();
+    copy_later_snapshot(cluster.node(leader), cluster.node(follower)).await;
+    assert!(succeeds(&["check", &dir]).contains(", 1 snapshot file, "));
+    cluster.start_again(follower).unwrap();
+    cluster.wait_converged().await.unwrap();
+    assert_eq!(hash(cluster.node(follower)).await, hash(cluster.node(leader)).await);
+
+    cluster.kill(follower).unwrap();
+    cluster.kill(leader).unwrap();
+    cluster.start_again(leader).unwrap();
+    let leader = cluster.leader_of(&[leader, (follower + 1) % 3]).await.unwrap();
+    copy_later_snapshot(cluster.node(leader), cluster.node(follower)).await;
+    assert!(stdout_of(&["check", &dir]).1.contains("two different moments"));
+    assert!(cluster.start_again(follower).is_err());
+    assert!(cluster.node(follower).log().contains("two different moments"));
+}
+
+async fn copy_later_snapshot(from: &Node, to: &Node) {
+    let mut client = Client::connect(&from.endpoint()).await.unwrap();
     client.kv.put(put("late", vec![b'x'; 9], 0)).await.unwrap();
     let mut blobs = client.maintenance.snapshot(SnapshotRequest {}).await.unwrap().into_inner();
     while blobs.message().await.unwrap().is_some() {}
-    // The contents of the file were committed, so the member continues from there.
-    member.hash = hash(&member.node).await;
-    member.node.kill().unwrap();
-    let sent = member.files("snap").pop().unwrap();
-    fs::copy(&sent, past.join("member/snap").join(sent.file_name().unwrap())).unwrap();
-    fs::remove_dir_all(&now).unwrap();
-    fs::rename(&past, &now).unwrap();
-    assert!(succeeds(&["check", &member.data_dir()]).contains(", 3 snapshot files, "));
-    member.check_unchanged().await;
+
+    let files = fs::read_dir(from.member_dir().join("snap")).unwrap();
+    let newest = files.map(|entry| entry.unwrap().path()).max().unwrap();
+    fs::copy(&newest, to.member_dir().join("snap").join(newest.file_name().unwrap())).unwrap();
 }
 
 #[tokio::test]
