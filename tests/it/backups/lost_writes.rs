@@ -255,3 +255,36 @@ async fn a_forgotten_force_new_cluster_does_not_silence_the_alarm() {
     start_with(&mut cluster, &[]).await;
     expect_alarm_and_follow_it(&mut cluster).await;
 }
+
+#[tokio::test]
+#[ignore = "slow"]
+async fn the_good_disk_raises_no_alarm_when_it_returns() {
+    let directory = tempfile::tempdir().unwrap();
+    let mut cluster = start_with_log(1, directory.path(), &[]);
+    let member_dir = cluster.node(0).member_dir();
+    let good_disk = cluster.node(0).dir().join("good");
+    back_up(&cluster);
+    stop_and_save_images(&mut cluster);
+    start_with(&mut cluster, &[]).await;
+    write(&cluster.endpoint(0), "put key good");
+    back_up(&cluster);
+    second_that_is_over(&cluster).await;
+    stop(&mut cluster);
+
+    fs::rename(&member_dir, &good_disk).unwrap();
+    fs::rename(cluster.node(0).dir().join("image"), &member_dir).unwrap();
+    start_with(&mut cluster, &[]).await;
+    back_up(&cluster);
+    assert!(alarm(&cluster).is_some());
+    for _ in 0..3 {
+        write(&cluster.endpoint(0), "put key stale");
+    }
+    back_up(&cluster);
+    stop(&mut cluster);
+
+    fs::remove_dir_all(&member_dir).unwrap();
+    fs::rename(&good_disk, &member_dir).unwrap();
+    start_with(&mut cluster, &[]).await;
+    back_up(&cluster);
+    assert_eq!(alarm(&cluster), None);
+}

@@ -45,7 +45,8 @@ pub(super) fn lost_writes(survey: &Survey) -> Vec<Finding> {
         let why = "clients are working with outdated data; a disk has dropped writes, or kvd was started \
                    on an old card or an old copy of its files";
         let fix = format!(
-            "to keep the present data, run \0kvctl backups forget\0 and the alarm ends. To get the lost writes \
+            "if the disk with the newer data still works, stop kvd and put that back. \
+             To keep the present data, run \0kvctl backups forget\0 and the alarm ends. To get the lost writes \
              back instead, which discards everything written since, stop kvd on all members, and run this on \
              {}: \0{}\0",
             text::printable(&lost.member),

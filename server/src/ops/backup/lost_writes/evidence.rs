@@ -16,6 +16,8 @@ pub(super) struct Evidence {
     /// restore that kept the cluster's ID, or their loss has been reported.
     pub(super) known_until: i64,
     pub(super) revision: i64,
+    /// Its timeline, unless it has left that.
+    pub(super) intact_timeline: Option<Timeline>,
 }
 
 impl Evidence {
@@ -27,7 +29,7 @@ impl Evidence {
         catalog: &'a Catalog,
     ) -> Vec<(i64, &'a Range)> {
         let mut by_timeline: BTreeMap<Option<Timeline>, (i64, &Range)> = BTreeMap::new();
-        for range in &catalog.ranges {
+        for range in catalog.ranges.iter().filter(|range| !self.is_side_branch(catalog, range)) {
             let Some(since) = self.lost_since(listing, range) else { continue };
             let (earliest, furthest) =
                 by_timeline.entry(range.timeline()).or_insert((range.until, range));
@@ -37,6 +39,17 @@ impl Evidence {
             }
         }
         by_timeline.into_values().collect()
+    }
+
+    /// True if the cluster's own timeline went on after `range` began. The range then comes from an outdated
+    /// copy that ran for a while, or from another cluster with the same ID, and restoring it would lose data.
+    fn is_side_branch(&self, catalog: &Catalog, range: &Range) -> bool {
+        let (Some(own), Some(other)) = (self.intact_timeline, range.timeline()) else {
+            return false;
+        };
+        let is_known = other == own || self.forks.iter().any(|(timeline, _)| *timeline == other);
+        let first = range.first().file;
+        !is_known && catalog.of(own).any(|it| it.revision > first.revision || it.until > first.time)
     }
 
     fn lost_since(&self, listing: &Listing, range: &Range) -> Option<i64> {

@@ -193,6 +193,7 @@ impl BackupTask {
             forks: cuts.chain(fork).collect(),
             known_until: reported.fold(last_backup.unwrap_or_else(now), i64::max),
             revision: store.revision(),
+            intact_timeline: if fork.is_some() { None } else { timeline },
         };
 
         let mut catalog = Catalog::new(listing, i64::MAX);
