@@ -3,6 +3,7 @@
 use std::path::Path;
 
 use super::layout::{self, Layout, PARTS, member_folder};
+use super::log_dir::has_own_segment;
 use super::markers::UNFINISHED;
 use super::{DataDirError, Identity, LOCK, replacement};
 use crate::error::is_media_error;
@@ -96,7 +97,7 @@ fn by_version(path: &Path) -> Result<Contents, DataDirError> {
         }
         // Many programs have a file of that name.
         DataDirError::DamagedVersion { .. }
-            if layout == Layout::Top && !layout.part(path, "snap").exists() =>
+            if layout == Layout::Top && !has_own_segment(&layout.part(path, "wal")) =>
         {
             Err(DataDirError::ForeignFile { path: path.to_owned(), found: super::VERSION })
         }
@@ -116,7 +117,7 @@ fn without_version(path: &Path, layout: Layout) -> Result<Contents, DataDirError
         };
     }
 
-    let has_file_of_kvd = folder.join(LOCK).exists() || folder.join("db").is_dir();
+    let has_file_of_kvd = folder.join(LOCK).exists() || has_own_segment(&folder.join("wal"));
     if !has_file_of_kvd || folder.join("snap/db").is_file() {
         return Ok(Contents::Etcd(DataDirError::Etcd { path: path.to_owned() }));
     }

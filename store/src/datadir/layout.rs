@@ -14,6 +14,7 @@ use std::io::ErrorKind;
 use std::os::unix::fs::symlink;
 use std::path::{Path, PathBuf};
 
+use super::log_dir::has_own_segment;
 use super::old_copies::OF_ETCD;
 use super::{
     DataDirError, Identity, LOCK, Lock, VERSION, io_error, lock, lock_without_pid, make_dir,
@@ -85,7 +86,9 @@ pub(super) fn find(path: &Path) -> Result<Layout, DataDirError> {
     match (has(VERSION), member_folder(path).join(VERSION).exists()) {
         (true, true) => Err(DataDirError::TwoVersions { path: path.to_owned() }),
         (true, false) => Ok(Layout::Top),
-        (false, false) if !has(MEMBER) && has("snap") && has("db") => Ok(Layout::Top),
+        (false, false) if !has(MEMBER) && has("snap") && has_own_segment(&path.join("wal")) => {
+            Ok(Layout::Top)
+        }
         (false, _) => Ok(Layout::Member),
     }
 }

@@ -164,6 +164,15 @@ pub(super) fn remove_linked(old: &Path, current: &Path) -> Result<(), DataDirErr
     Ok(())
 }
 
+/// True if `wal` has a segment of kvd. Those of etcd have two numbers in their names.
+pub(super) fn has_own_segment(wal: &Path) -> bool {
+    let is_own = |file: &PathBuf| {
+        let stem = file.file_stem().unwrap_or_default().as_encoded_bytes();
+        stem.iter().all(u8::is_ascii_hexdigit)
+    };
+    files(wal).is_ok_and(|files| files.iter().any(is_own))
+}
+
 fn is_same(one: &Path, other: &Path) -> bool {
     matches!((one.canonicalize(), other.canonicalize()), (Ok(one), Ok(other)) if one == other)
 }

@@ -194,6 +194,17 @@ fn data_of_other_programs_is_refused() {
 }
 
 #[test]
+fn folders_with_the_usual_names_do_not_pass_for_a_damaged_member() {
+    let home = tempfile::tempdir().unwrap();
+    for name in ["snap", "db"] {
+        fs::create_dir(home.path().join(name)).unwrap();
+    }
+    assert!(matches!(Contents::of(home.path()), Err(DataDirError::ForeignFile { .. })));
+    fs::write(home.path().join("VERSION"), "1.0").unwrap();
+    assert!(matches!(Contents::of(home.path()), Err(DataDirError::ForeignFile { .. })));
+}
+
+#[test]
 fn unrelated_files_are_kept() {
     let parent = tempfile::tempdir().unwrap();
     fs::write(parent.path().join("photo.jpg"), "x").unwrap();
