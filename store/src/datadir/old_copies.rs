@@ -40,7 +40,7 @@ const NAMES_IN_PKI: [&str; 2] = ["ca.crt.damaged", "ca.key.damaged"];
 pub enum OldCopy {
     /// A folder or a link. `log` is the link, there or in it, that leads to an old log elsewhere.
     SetAside { path: PathBuf, log: Option<PathBuf> },
-    /// A folder of `--wal-dir` with a log to which no link leads.
+    /// A log directly in `--wal-dir` to which no link leads, such as etcd's.
     Log { folder: PathBuf, own_wal: PathBuf },
 }
 
@@ -86,12 +86,11 @@ impl OldCopy {
             }
         }
 
-        let mut folders = Vec::from_iter(wal_dir.and_then(|dir| std::path::absolute(dir).ok()));
-        while let Some(folder) = folders.pop() {
-            folders.extend(named(&folder, &["kvd-"]).into_iter().filter(|it| !it.is_symlink()));
-            if is_another_log(&folder) {
-                copies.push(Self::Log { folder, own_wal: member.join("wal") });
-            }
+        // A subfolder to which no link leads may belong to another member.
+        if let Some(folder) = wal_dir.and_then(|dir| std::path::absolute(dir).ok())
+            && is_another_log(&folder)
+        {
+            copies.push(Self::Log { folder, own_wal: member.join("wal") });
         }
         copies
     }
@@ -134,7 +133,7 @@ impl OldCopy {
             Self::SetAside { path, log: Some(link) } => {
                 format!("{} && sudo rm -r {}", remove_log(link), shell_word(path))
             }
-            // A later replacement may reuse the emptied folder, and the command may be run again.
+            // A later member may use the emptied folder, and the command may be run again.
             Self::Log { folder, own_wal } => format!(
                 "sudo test ! {} -ef {} && {}",
                 shell_word(folder),
@@ -194,7 +193,6 @@ mod tests {
             "ssd/1.wal",
             "ssd/new-2.tmp",
             "ssd/kvd-1/1.wal",
-            "ssd/kvd-2/1.wal",
         ];
         let kept = [
             "data/member/VERSION",
@@ -202,6 +200,7 @@ mod tests {
             "data/before-restore-1-keep/notes",
             "data/before-restore-2/db/heap",
             "ssd/notes",
+            "ssd/kvd-2/1.wal",
             "ssd/other/1.wal",
             "ssd/kvd-1/kvd-1/1.wal",
         ];
