@@ -75,6 +75,9 @@ pub use monitor::{MonitorConfig, NotifyConfig, NotifyFormat};
 pub use retention::{LogGrowth, Retention};
 pub use store::cluster::{InitialMember, Url, ids};
 
+/// Name of the config file in the data directory of a member that is not the machine's.
+pub const OWN_CONFIG_FILE: &str = "kvd.yaml";
+
 /// Version of etcd whose behaviour kvd implements. Clients are shown this version unless
 /// `--server-version` is set.
 pub const ETCD_VERSION: &str = "3.7.4";

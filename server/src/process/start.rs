@@ -4,9 +4,10 @@ use std::path::{Path, PathBuf};
 
 use anyhow::ensure;
 use base::text;
-use store::datadir::{Contents, DataDirError, markers, pki_folder};
+use store::datadir::{Contents, DataDirError, markers, member_folder, pki_folder};
 
-use crate::config::{ClusterState, Config};
+use crate::config::{ClusterState, Config, OWN_CONFIG_FILE};
+use crate::net::tls::pki;
 use crate::ops::join::check_never_started;
 use crate::remedy;
 use crate::stop::PermanentFailure;
@@ -37,7 +38,10 @@ impl Start {
                 check_settings_are_not_lost(config)?;
                 Ok(Self::First)
             }
-            Contents::Member(_) => Ok(Self::Restart),
+            Contents::Member(_) => {
+                check_tls_is_not_lost(config)?;
+                Ok(Self::Restart)
+            }
             Contents::Etcd(_) => Ok(Self::Takeover),
             Contents::Interrupted(_) => Ok(Self::Resume),
             Contents::Damaged(why) => Err(damage_error(config, why)),
@@ -67,11 +71,17 @@ fn check_settings_are_not_lost(config: &Config) -> anyhow::Result<()> {
     check_never_started(&pki_folder(&own), &config.name)?;
     let Some(found) = earlier_data_dir(config) else { return Ok(()) };
 
+    if let Ok(Contents::Unfinished(why)) = Contents::of(&found) {
+        return Err(why.into());
+    }
+
     let option = format!("--data-dir {}", text::shell_word(&found));
     let remedy = match markers::STARTED.exists(&found) {
         true if found == Path::new(SYSTEM_DATA_DIR) => "run sudo kvd init".to_owned(),
         true => format!("run kvd init --foreground {option}"),
-        false => format!("start it with its old settings, including {option}"),
+        false => format!(
+            "start it with its old settings, including {option}, or run kvd init with that option"
+        ),
     };
     Err(PermanentFailure(format!(
         "a member has been set up in {}, but this start lacks its settings, and would create an empty \
@@ -83,9 +93,31 @@ fn check_settings_are_not_lost(config: &Config) -> anyhow::Result<()> {
     .into())
 }
 
+/// `kvd init` may have adopted the default directory, which a start without settings finds too.
+fn check_tls_is_not_lost(config: &Config) -> anyhow::Result<()> {
+    let dir = std::path::absolute(&config.data_dir)?;
+    let was_set_up =
+        markers::STARTED.exists(&dir) && pki_folder(&dir).join(pki::CA_CERTIFICATE).exists();
+    let has_settings =
+        config.client_tls.server_key_pair.is_some() || dir.join(OWN_CONFIG_FILE).exists();
+    if !was_set_up || has_settings || !has_default_dir(config) {
+        return Ok(());
+    }
+    let dir = text::shell_word(dir);
+    Err(PermanentFailure(format!(
+        "a member has been set up in {dir}, but this start lacks its settings, and would serve its data \
+         without TLS; run kvd init to write them again. To start without TLS, give --data-dir {dir}"
+    ))
+    .into())
+}
+
+fn has_default_dir(config: &Config) -> bool {
+    config.data_dir == Path::new(&format!("{}.kvd", config.name))
+}
+
 /// For a start without `--data-dir`, returns the directory that lost settings must have named.
 fn earlier_data_dir(config: &Config) -> Option<PathBuf> {
-    if config.data_dir != Path::new(&format!("{}.kvd", config.name)) {
+    if !has_default_dir(config) {
         return None;
     }
     let has_member = |dir: &PathBuf| match Contents::of(dir) {
@@ -95,9 +127,9 @@ fn earlier_data_dir(config: &Config) -> Option<PathBuf> {
             | Contents::Interrupted(_)
             | Contents::NewerFormat(_),
         ) => true,
-        Ok(Contents::Empty | Contents::Unfinished(_) | Contents::Etcd(_)) | Err(_) => {
-            markers::STARTED.exists(dir)
-        }
+        Ok(Contents::Unfinished(DataDirError::UnfinishedCommand { .. })) => true,
+        Ok(Contents::Unfinished(_)) => member_folder(dir).exists(),
+        Ok(Contents::Empty | Contents::Etcd(_)) | Err(_) => markers::STARTED.exists(dir),
     };
 
     // The service runs in its data directory, or in the one above it.

@@ -8,7 +8,7 @@ use std::path::{Path, PathBuf};
 
 use anyhow::{Context, bail, ensure};
 use base::{programs, text};
-use store::datadir::{Contents, DataDir, pki_folder};
+use store::datadir::{Contents, DataDir, markers, pki_folder};
 
 use super::arguments::Arguments;
 use super::directories::Directories;
@@ -20,14 +20,12 @@ use crate::cli::config_command::service::{self, Service};
 use crate::cli::config_command::show;
 use crate::config::flags::{self, CommandLine};
 use crate::config::settings::Settings;
-use crate::config::{Config, merge_sources, options};
+use crate::config::{Config, OWN_CONFIG_FILE, merge_sources, options};
 use crate::net::listeners::BoundListeners;
 use crate::net::tls::pki::{self, Authority};
 use crate::process::start::SYSTEM_DATA_DIR;
 use crate::storage::mounts::{self, NotMounted};
 
-/// Name of the config file in the data directory of a member that is not the machine's.
-pub(super) const CONFIG_FILE: &str = "kvd.yaml";
 /// Extension of the copy of a file that was written by hand.
 const COPY_EXTENSION: &str = "before-init";
 
@@ -100,7 +98,7 @@ impl Machine {
             (file, previous, data_dir)
         } else {
             let data_dir = std::path::absolute(local_dir.unwrap_or(local[1].clone()))?;
-            let file = data_dir.join(CONFIG_FILE);
+            let file = data_dir.join(OWN_CONFIG_FILE);
             (file.clone(), read_config_file(&file)?, data_dir)
         };
         let data = OwnData::examine(arguments, &data_dir)?;
@@ -295,6 +293,16 @@ fn system_data_dir(
     let configured = previous.given("data-dir").map(|given| base.join(&given.text));
     let by_name = base.join(format!("{}.kvd", previous.text("name")));
     let used = Some(configured.clone().unwrap_or(by_name)).filter(|dir| Contents::is_occupied(dir));
+    if let (None, Some(used)) = (&configured, &used) {
+        let usual = Path::new(SYSTEM_DATA_DIR);
+        ensure!(
+            !markers::STARTED.exists(usual) || !Contents::is_occupied(usual),
+            "this machine has two members: one that was set up in {SYSTEM_DATA_DIR}, and one that a start \
+             without settings has created in {0}; stop kvd, move {0} away, and repeat this command. To \
+             keep the second instead, move {SYSTEM_DATA_DIR}/member away",
+            quoted(used)
+        );
+    }
     match (given.map(std::path::absolute).transpose()?, used) {
         (Some(given), Some(used)) if given != used => bail!(
             "this machine has a member with its data in {}; leave --data-dir out to keep it, or add \

@@ -11,12 +11,12 @@ use store::datadir::DataDir;
 use super::trace::Trace;
 use crate::cli::setup::arguments::Arguments;
 use crate::cli::setup::directories::{check_writable, nearest_existing};
-use crate::cli::setup::machine::{CONFIG_FILE, Machine, read_config_file, read_settings};
+use crate::cli::setup::machine::{Machine, read_config_file, read_settings};
 use crate::cli::setup::own_data::OwnData;
 use crate::cli::setup::systemd::systemctl;
 use crate::cli::setup::{init, kubeadm, member_settings, print_line, quoted};
 use crate::config::settings::Settings;
-use crate::config::{Config, InitialMember, Url};
+use crate::config::{Config, InitialMember, OWN_CONFIG_FILE, Url};
 use crate::net::tls::device::Fingerprint;
 use crate::net::tls::pki::Authority;
 
@@ -239,7 +239,7 @@ fn settings_by_hand(arguments: &Arguments, machine: &Machine) -> anyhow::Result<
         Some(file) => read_config_file(Path::new(&file.text))?,
         None if machine.is_configured_data => machine.previous.clone(),
         // `kvd up` and `--foreground` keep the settings there.
-        None => read_config_file(&machine.data_dir.join(CONFIG_FILE))?,
+        None => read_config_file(&machine.data_dir.join(OWN_CONFIG_FILE))?,
     };
     for (name, given) in arguments.settings.all_given() {
         member_settings::set(&mut settings, name, given.text.clone());

@@ -2,7 +2,7 @@
 
 use base::text::{self, Zone, shell_word};
 
-use crate::config::{BackupConfig, Config};
+use crate::config::{BackupConfig, Config, OWN_CONFIG_FILE};
 use crate::ops::backup::catalog::{Catalog, Range};
 use crate::ops::backup::listing::Listing;
 
@@ -18,7 +18,7 @@ pub(super) fn restore_command(
     let is_service = std::env::var_os("NOTIFY_SOCKET").is_some();
     let is_managed = member.join.pki_dir.is_some();
     // `kvd up` and `--foreground` keep the settings beside the data.
-    let has_system_settings = is_managed && !member.data_dir.join("kvd.yaml").exists();
+    let has_system_settings = is_managed && !member.data_dir.join(OWN_CONFIG_FILE).exists();
     if is_service || has_system_settings {
         words.insert(0, "sudo".to_owned());
     } else {
