@@ -4,7 +4,7 @@
 //! that it takes grows with the size of the data. The new store can then be used at once.
 //! [`Installation::finish`] gives its engine the name of the old one. If the process ends at any
 //! point, the engine is the old one, the new one or missing, and the next start builds what is
-//! missing from the snapshot file, see [`adopt_snapshot`](super::adopt_snapshot).
+//! missing from the snapshot file, see [`SnapshotAhead`](super::SnapshotAhead).
 
 use std::path::PathBuf;
 use std::sync::Arc;
