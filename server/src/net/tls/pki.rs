@@ -177,6 +177,8 @@ impl Authority {
         let key = match existing {
             Some(key) => key,
             None => {
+                // After a crash, the old certificate must not stay beside the new key.
+                let _ = fs::remove_file(&leaf.certificate);
                 let key = KeyPair::generate()?;
                 replace_file(&leaf.key, &key.serialize_pem(), 0o600)?;
                 key
