@@ -41,7 +41,7 @@ one_pi_after() {
   # A kvd init that fails, before or after its restart, leaves the member as it was.
   on pi1 'cp /etc/kvd/kvd.yaml before.yaml'
   on pi1 '{ kvd init --wal-dir /mnt/wal 2>&1 || true; } | grep "to move it"'
-  on pi1 '{ kvd init --listen-metrics-urls http://10.0.0.99:2381 2>&1 || true; } | grep "with its old settings"'
+  on pi1 '{ kvd init --log-outputs /usr/missing/kvd.log 2>&1 || true; } | grep "with its old settings"'
   on pi1 'cmp /etc/kvd/kvd.yaml before.yaml && kvctl put after failure'
 }
 
