@@ -174,9 +174,10 @@ async fn half_open_streams_with_many_short_headers() {
     };
     // The first call puts the header into the table, where 0xbe is its index.
     assert!(send(&mut stream, &head(1, b"\x40\x01a\0")));
-    for nth in 1..1000 {
-        assert!(send(&mut stream, &head(2 * nth + 1, &[0xbe; 1900])));
-    }
+    // Frames of an unknown type make the kernel's buffers grow, so that the member finds all calls at once.
+    assert!(send(&mut stream, &frame(0xee, 0, 0, &[0; 16_000]).repeat(3000)));
+    let calls: Vec<u8> = (1..1000).flat_map(|nth| head(2 * nth + 1, &[0xbe; 1900])).collect();
+    assert!(send(&mut stream, &calls));
     read_until(&mut stream, |kind, id| kind == HEADERS && id == 1999);
     assert!(member.peak_bytes() - before < 64 << 20, "{before} and {}", member.peak_bytes());
     shut_down(vec![stream]);

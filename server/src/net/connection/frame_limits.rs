@@ -20,7 +20,8 @@ use std::time::{Duration, Instant};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 
 use super::frames::{
-    ACK, DATA, END_STREAM, FrameHeader, FrameScanner, GOAWAY, HEADERS, PING, PREFACE, RST_STREAM,
+    ACK, CONTINUATION, DATA, END_STREAM, FrameHeader, FrameScanner, GOAWAY, HEADERS, PING, PREFACE,
+    RST_STREAM,
 };
 use crate::limits::STREAMS_MAX;
 
@@ -105,13 +106,18 @@ impl ConnectionActivity {
         }
     }
 
-    /// Processes bytes from the client.
-    fn read(&mut self, mut bytes: &[u8]) {
+    /// Processes bytes from the client. Returns the size of the request headers that begin in them.
+    fn read(&mut self, mut bytes: &[u8]) -> usize {
+        let mut header_bytes = 0;
         let skipped = bytes.len().min(PREFACE.len() - self.preface);
         self.preface += skipped;
         bytes = &bytes[skipped..];
-        while let Some(FrameHeader { kind, flags, stream, .. }) = self.reads.next_header(&mut bytes)
+        while let Some(FrameHeader { kind, flags, stream, length }) =
+            self.reads.next_header(&mut bytes)
         {
+            if matches!(kind, HEADERS | CONTINUATION) {
+                header_bytes += length;
+            }
             match kind {
                 HEADERS if stream > self.last_stream_id => {
                     self.last_stream_id = stream;
@@ -130,6 +136,7 @@ impl ConnectionActivity {
             }
         }
         self.count();
+        header_bytes
     }
 
     /// Updates the number of open streams on all connections. Calls above the limit are refused; a
@@ -241,8 +248,18 @@ impl<S: AsyncRead + AsyncWrite + Unpin> AsyncRead for LimitedFrames<S> {
         }
         let before = buffer.filled().len();
         ready!(Pin::new(&mut this.stream).poll_read(cx, buffer))?;
-        observed.read(&buffer.filled()[before..]);
+        let header_bytes = observed.read(&buffer.filled()[before..]);
+        spend_budget(cx, header_bytes);
         Poll::Ready(Ok(()))
+    }
+}
+
+/// h2 decodes all that it can read before it hands over the first call, and headers may grow eightyfold in
+/// memory. So each KiB of them counts as a read towards tokio's budget, which pauses the socket after 128.
+fn spend_budget(cx: &mut Context<'_>, header_bytes: usize) {
+    for _ in 0..header_bytes / 1024 {
+        let Poll::Ready(unit) = tokio::task::coop::poll_proceed(cx) else { return };
+        unit.made_progress();
     }
 }
 
