@@ -11,6 +11,7 @@ use tonic::{Request, Response, Status};
 
 use super::{Identity, status};
 use crate::limits::BACKUP_TIMEOUT;
+use crate::ops::backup::lost_writes;
 use crate::ops::backup::{BackupTask, files, records};
 use crate::replica::Replica;
 
@@ -87,6 +88,7 @@ impl backups_server::Backups for Backups {
         _: Request<ForgetBackupsRequest>,
     ) -> Result<Response<ForgetBackupsResponse>, Status> {
         records::forget(&self.replica).await.map_err(status::unavailable)?;
+        lost_writes::dismiss(&self.replica).await.map_err(status::unavailable)?;
         let header = Some(self.replica.header(self.identity, 0));
         Ok(Response::new(ForgetBackupsResponse { header }))
     }

@@ -146,10 +146,9 @@ pub async fn remove_own(replica: Replica, member_id: u64) {
     }
 }
 
-/// Removes all but the reports of present members, and dismisses lost writes.
+/// Removes all but the reports of present members.
 pub async fn forget(replica: &Replica) -> Result<(), Unavailable> {
     replica.read_barrier().await?;
-    super::lost_writes::dismiss(replica).await?;
     let mark = ended(&replica.store());
     mark.swap(replica, None).await?;
     // Also those of the cluster before a restore, which were never removed from this one.

@@ -62,7 +62,7 @@ fn own_time(wal: &Wal, first: u64, last: u64) -> Option<i64> {
     let mut next = first;
     let mut time = 0;
     while next <= last {
-        let entries = wal.read(next, last + 1, super::shipment::PIECE_BYTES).ok()?;
+        let entries = wal.read(next, last + 1, super::pieces::PIECE_BYTES).ok()?;
         if entries.first()?.0.index != next {
             return None;
         }

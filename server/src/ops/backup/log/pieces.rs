@@ -29,6 +29,9 @@ use crate::storage::frame;
 /// Start of the name of each timeline's folder.
 pub const FOLDER_PREFIX: &str = "kvd-log-";
 
+/// Bytes of the entries in a piece, which is in memory.
+pub(super) const PIECE_BYTES: usize = 4 << 20;
+
 /// Indexes whose pieces share a subfolder. A folder on FAT has room for about 10,900 names of this length.
 const SUBFOLDER_INDEXES: u64 = 8192;
 

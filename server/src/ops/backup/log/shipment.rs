@@ -6,16 +6,13 @@ use store::LogId;
 use store::wal::Wal;
 
 use super::comparison::{divergence, latest_time};
-use super::pieces::{self, Kind, LogFile, PieceEnd, Timeline};
+use super::pieces::{self, Kind, LogFile, PIECE_BYTES, PieceEnd, Timeline};
 use crate::config::Recipients;
 use crate::ops::backup::catalog::Catalog;
 use crate::ops::backup::content;
 use crate::ops::backup::listing::Listing;
 use crate::ops::backup::targets::Target;
 use crate::replica::records::now;
-
-/// Bytes of the entries in a piece, which is in memory.
-pub(super) const PIECE_BYTES: usize = 4 << 20;
 
 #[derive(Clone, Copy)]
 pub enum Outcome {

@@ -75,7 +75,7 @@ pub(super) fn held_until(store: &Store) -> Option<i64> {
     losses(store).filter(|loss| loss.is_held(now())).map(|loss| loss.writes.until).max()
 }
 
-pub(super) async fn dismiss(replica: &Replica) -> Result<(), Unavailable> {
+pub async fn dismiss(replica: &Replica) -> Result<(), Unavailable> {
     let stored = record(&replica.store());
     let Some(mut losses) = stored.value.clone() else { return Ok(()) };
     for loss in &mut losses {
