@@ -203,6 +203,9 @@ severe problem is listed first. Nothing is changed.
 Exit codes: 0 no warnings, 1 warnings, 2 no member answers or there is no
 leader.
 
+With -w json, each finding also lists its alternative remedies, and each of
+those its commands with their machine.
+
 Examples:
   kvctl doctor
   kvctl doctor -w json | jq -r '.findings[].fix'"

@@ -15,7 +15,7 @@ mod sighting;
 mod summary;
 mod survey;
 
-pub use findings::{FSYNC_S_MAX, Finding, Severity, State, Topic};
+pub use findings::{FSYNC_S_MAX, Finding, Remedy, Severity, State, Step, Topic};
 pub use lost_writes::LostWrites;
 pub use metrics::{Backups, Disk, MemberMetrics, OldCopy, Wear, fsync_quantile};
 pub use repairs::{LastRepair, REPAIR_MEMORY_DAYS, Repairs};

@@ -66,7 +66,7 @@ pub(super) fn gaps(survey: &Survey) -> Vec<Finding> {
         let what = format!("the backups of {} have a gap that ended {age} ago", member.title());
         let why = "a restore to a time in the gap gives older data";
         let fix =
-            "nothing can fill it; '\0kvd restore DIRECTORY --list\0' shows what can be restored";
+            "nothing can fill it; '\0kvd restore --list <BACKUPS>\0' shows what can be restored";
         Some(Finding::new(Severity::Advice, what, why, fix))
     });
     gaps.collect()

@@ -5,6 +5,7 @@ use std::collections::BTreeSet;
 use base::suggest::kvctl_at;
 use base::text::{self, humanize_bytes};
 
+use super::remedy::{OR, on};
 use super::{Finding, Severity, Topic, old_copies};
 use crate::health::{Disk, Member, MemberAnswer, Survey};
 
@@ -182,6 +183,8 @@ pub(super) fn quota(survey: &Survey) -> Vec<Finding> {
     vec![Finding::new(Severity::Warning, what, why, fix).notify("quota", None)]
 }
 
+pub(super) const SHRINK_JOURNAL: &str = "journalctl --vacuum-size=50M";
+
 /// Finds data directories whose disk is full, or nearly full.
 pub(super) fn full_disks(survey: &Survey) -> Vec<Finding> {
     let to_finding = |(member, answer): (&Member, &MemberAnswer)| {
@@ -206,11 +209,11 @@ pub(super) fn full_disks(survey: &Survey) -> Vec<Finding> {
             _ => return None,
         };
         let mut fix = format!(
-            "free some space on its machine: '\0df -h\0' shows the disks, '\0journalctl \
-             --vacuum-size=50M\0' shrinks the journal; or \0kvctl compaction {revision}\0, or delete keys"
+            "free some space, for example with {}; {OR}or \0kvctl compaction {revision}\0, or delete keys",
+            on(&title, SHRINK_JOURNAL)
         );
         if let Some(first) = old_copies::make_room(survey, member, answer) {
-            fix = format!("{first}. Otherwise, {fix}");
+            fix = format!("{first}. {OR}Otherwise, {fix}");
         }
         Some(Finding::new(severity, what, why, fix).notify("disk-space", Some(member)))
     };
@@ -225,9 +228,13 @@ pub(super) fn slow_disks(survey: &Survey) -> Vec<Finding> {
             member.title(),
             p99 * 1000.0
         );
-        let why = "every write waits for the disks of a majority, and etcd may lose its leader";
-        let fix = "find other processes that write to that disk (iotop); '\0kvutl disk-test DIR\0' \
-                   measures it; an SSD instead of an SD card helps most";
+        let why =
+            "every write waits for the disks of a majority, and a slow leader may be replaced";
+        let fix = format!(
+            "find other processes that write to that disk (iotop), or measure it with {}; an SSD \
+             instead of an SD card helps most",
+            on(&member.title(), "kvutl disk-test <DIR>")
+        );
         Some(Finding::new(Severity::Warning, what, why, fix).notify(Topic::SLOW_DISK, Some(member)))
     };
     survey.answering().filter_map(to_finding).collect()

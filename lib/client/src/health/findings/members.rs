@@ -2,6 +2,7 @@
 
 use base::text::{self, humanize_duration};
 
+use super::remedy::{OR, on, on_each};
 use super::{Finding, Severity, Topic, join_names, network};
 use crate::health::{Member, MemberAnswer, Survey, UnreachableEndpoint};
 
@@ -55,11 +56,10 @@ pub(super) fn no_leader(survey: &Survey) -> Vec<Finding> {
             false => "",
         };
         format!(
-            "start {}, each on its machine: \0{}\0{moved}; {LOOK_ELSEWHERE}; only if a \
+            "run {}{moved}; {LOOK_ELSEWHERE}; {OR}only if a \
              majority is lost permanently, create a new cluster from the data of a remaining member \
              ({}), or from a backup (\0kvd restore --help\0)",
-            join_names(&stopped),
-            service_command(survey, "start"),
+            on_each(&stopped, &service_command(survey, "start")),
             new_cluster(survey)
         )
     } else {
@@ -166,7 +166,7 @@ pub(super) fn unresponsive(survey: &Survey) -> Vec<Finding> {
         };
         let first = match reason.as_str() {
             "connection refused" => {
-                format!("on its machine: \0{}\0", service_command(survey, "start"))
+                format!("run {}", on(&title, &service_command(survey, "start")))
             }
             _ => unreachable.cause.advice.clone(),
         };
@@ -177,16 +177,16 @@ pub(super) fn unresponsive(survey: &Survey) -> Vec<Finding> {
             // Without a quorum, the members cannot be changed.
             None if !member.is_learner => {
                 format!(
-                    "{first}; {LOOK_ELSEWHERE}; if a majority is lost permanently: {}, or \0kvd restore --help\0",
+                    "{first}; {LOOK_ELSEWHERE}; {OR}if a majority is lost permanently: {}, or \0kvd restore --help\0",
                     new_cluster(survey)
                 )
             }
             _ if is_from_init(survey) && reason != "connection refused" => format!(
-                "{first}; if its address has changed, run \0sudo kvd init\0 on {title}; if it is lost \
+                "{first}; if its address has changed, run \0sudo kvd init\0 on {title}; {OR}if it is lost \
                  permanently: {}",
                 replacement(survey, member)
             ),
-            _ => format!("{first}; if it is lost permanently: {}", replacement(survey, member)),
+            _ => format!("{first}; {OR}if it is lost permanently: {}", replacement(survey, member)),
         };
         findings.push(Finding::new(severity, what, why, fix).notify(Topic::AWAY, Some(member)));
     }
@@ -236,7 +236,7 @@ pub(super) fn service_command(survey: &Survey, verb: &str) -> String {
 fn new_cluster(survey: &Survey) -> String {
     let remaining: Vec<String> = survey.answering().map(|(member, _)| member.title()).collect();
     match remaining.as_slice() {
-        [only] => format!("\0kvd recover\0 on {only}"),
+        [only] => on(only, "kvd recover"),
         _ => "\0kvd recover\0 on the member with the newest data".to_owned(),
     }
 }
@@ -253,7 +253,10 @@ pub(super) fn replacement(survey: &Survey, member: &Member) -> String {
         false if survey.is_standby(member) => format!(
             "\0kvctl member remove {id:x}\0, then \0kvctl member add {title} --learner --peer-urls {urls}\0"
         ),
-        true => format!("\0kvctl member replace {title}\0"),
+        true => format!(
+            "\0kvctl member replace {title}\0, then {}",
+            on(&member.title(), "kvd join <ADDRESS> --token <TOKEN>")
+        ),
         false => {
             format!(
                 "\0kvctl member remove {id:x}\0, then \0kvctl member add {title} --peer-urls {urls}\0"

@@ -8,6 +8,7 @@ mod data;
 mod members;
 mod network;
 mod old_copies;
+mod remedy;
 mod repairs;
 mod revocations;
 mod security;
@@ -18,7 +19,7 @@ mod tests;
 mod two_clusters;
 
 pub use self::data::FSYNC_S_MAX;
-use base::suggest::kvctl;
+pub use self::remedy::{Remedy, Step};
 use base::text::printable;
 use serde::{Deserialize, Serialize};
 
@@ -35,6 +36,8 @@ pub struct Finding {
     /// The remedy in parts: text, a command, text, and so on.
     #[serde(skip)]
     pub fix_parts: Vec<String>,
+    /// The alternatives in `fix`, in the order in which to consider them.
+    pub remedies: Vec<Remedy>,
     /// Set if the finding causes a notification.
     #[serde(skip)]
     pub topic: Option<Topic>,
@@ -81,8 +84,7 @@ pub enum State {
 }
 
 impl Finding {
-    /// Each command in `fix` stands between two `\0`, which no printable name has. Those of kvctl get the
-    /// connection options in use, unless they begin with `=`, as those for another machine do.
+    /// `fix` has the marks of [`remedy`].
     fn new(
         severity: Severity,
         what: impl Into<String>,
@@ -90,27 +92,16 @@ impl Finding {
         fix: impl Into<String>,
     ) -> Self {
         let [what, why] = [what.into(), why.into()].map(printable);
-        let mut fix_parts: Vec<String> = fix.into().split('\0').map(printable).collect();
-        for command in fix_parts.iter_mut().skip(1).step_by(2) {
-            *command = with_connection(command);
-        }
-        Self { severity, what, why, fix: fix_parts.concat(), fix_parts, topic: None }
+        let marked = fix.into();
+        let fix_parts = remedy::parts(&marked);
+        let remedies = remedy::alternatives(&marked);
+        Self { severity, what, why, fix: fix_parts.concat(), fix_parts, remedies, topic: None }
     }
 
     /// Marks a finding that causes a notification.
     fn notify(self, name: &str, member: Option<&Member>) -> Self {
         let topic = Topic { name: name.to_owned(), member: member.map(|member| member.id) };
         Self { topic: Some(topic), ..self }
-    }
-}
-
-fn with_connection(commands: &str) -> String {
-    if let Some(verbatim) = commands.strip_prefix('=') {
-        return verbatim.to_owned();
-    }
-    match commands.strip_prefix("kvctl ") {
-        Some(chain) => chain.split(" && kvctl ").map(kvctl).collect::<Vec<_>>().join(" && "),
-        None => commands.to_owned(),
     }
 }
 

@@ -1,5 +1,6 @@
 //! Rules about members that run and respond, while the network keeps them from serving.
 
+use super::remedy::{OR, on, on_each};
 use super::{Finding, Severity, Topic};
 use crate::health::{Member, MemberAnswer, Survey};
 
@@ -15,14 +16,18 @@ pub(super) fn changed_addresses(survey: &Survey) -> Vec<Finding> {
         let why = "members and clients on other machines look for it there, and cannot reach it";
 
         let mut fix = format!(
-            "if its network is down, reconnect it; if its address has changed, run \0sudo kvd init\0 on \
-             {title}, which keeps the data"
+            "if its network is down, reconnect it; if its address has changed, run {}, which keeps the data",
+            on(&title, "sudo kvd init")
         );
         // Only a quorum can put the new address into the member list.
         let others = || survey.members.iter().filter(|it| it.id != member.id && !it.is_learner);
         if others().any(|other| !survey.is_running(other)) {
-            fix += "; if the other machines have new addresses too, run \0sudo kvd init --peers \
-                    ADDRESS,ADDRESS,ADDRESS\0 on each instead, listing all the new addresses";
+            let all: Vec<String> = survey.members.iter().map(Member::title).collect();
+            fix += &format!(
+                "; {OR}if the other machines have new addresses too, run {} instead, listing all the new \
+                 addresses",
+                on_each(&all, "sudo kvd init --peers <ADDRESS,ADDRESS,ADDRESS>")
+            );
         }
         Some(Finding::new(Severity::Urgent, what, why, fix).notify(Topic::AWAY, Some(member)))
     };

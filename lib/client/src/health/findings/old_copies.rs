@@ -2,6 +2,7 @@
 
 use base::text::{humanize_bytes, printable};
 
+use super::remedy::on;
 use super::{Finding, Severity, join_names};
 use crate::health::{Member, MemberAnswer, OldCopy, Survey};
 
@@ -13,8 +14,8 @@ pub(super) fn unused(survey: &Survey) -> Vec<Finding> {
         let why = "kvd does not use them, but they take up space and contain secrets";
         let fix = if is_settled(survey) {
             format!(
-                "once you are sure that no data is missing, run this on {title}: {}",
-                command(copies)
+                "once you are sure that no data is missing, run {}",
+                on(&title, &command(copies))
             )
         } else {
             "keep them until all members are healthy and have caught up, because they may have the best data"
@@ -34,10 +35,9 @@ pub(super) fn make_room(survey: &Survey, member: &Member, answer: &MemberAnswer)
         "they may have the best data, so save them to another disk, and then"
     };
     Some(format!(
-        "old copies take up space: {}; {condition} run {} on {}",
+        "old copies take up space: {}; {condition} run {}",
         list(copies),
-        command(copies),
-        member.title()
+        on(&member.title(), &command(copies))
     ))
 }
 
@@ -54,7 +54,7 @@ fn list(copies: &[OldCopy]) -> String {
 
 fn command(copies: &[OldCopy]) -> String {
     let commands: Vec<String> = copies.iter().map(|copy| printable(&copy.command)).collect();
-    format!("\0{}\0", commands.join(" && "))
+    commands.join(" && ")
 }
 
 /// True if all members have the cluster's data, and nothing suggests that other data is better.

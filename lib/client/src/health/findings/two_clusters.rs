@@ -27,9 +27,9 @@ pub(super) fn postpone_repairs(survey: &Survey, findings: &mut [Finding]) {
     let is_about_members = |topic: &Topic| [Topic::AWAY, Topic::LEADER].contains(&&*topic.name);
     for finding in findings.iter_mut().filter(|it| it.topic.as_ref().is_some_and(is_about_members))
     {
-        "two clusters are running; decide which one to keep before you start or change any member"
-            .clone_into(&mut finding.fix);
-        finding.fix_parts = vec![finding.fix.clone()];
+        let fix = "two clusters are running; decide which one to keep before you start or change any member";
+        let postponed = Finding::new(finding.severity, &finding.what, &finding.why, fix);
+        *finding = Finding { topic: finding.topic.take(), ..postponed };
     }
 }
 
