@@ -12,6 +12,7 @@ use std::process::Command;
 
 use harness::certs::{CertificateAuthority, CertificateOptions};
 use harness::{go_binary, skip, workspace_binary};
+use tempfile::TempDir;
 
 /// Defines a test for each guide, from the name of its functions in those files, its page and its
 /// heading. A guide after `then` begins where the one before it ends.
@@ -373,7 +374,7 @@ fn guides_create_the_data_before_they_start_a_member() {
 }
 
 /// Quotes a text as one word of a shell command.
-fn quoted(text: &str) -> String {
+pub(crate) fn quoted(text: &str) -> String {
     format!("'{}'", text.replace('\'', r"'\''"))
 }
 
@@ -391,9 +392,12 @@ fn run(name: &str, guides: &[&str]) {
     run_stages(name, &setup, &stages);
 }
 
-fn run_stages(name: &str, setup: &str, stages: &[Stage<'_>]) {
+/// Returns a shell that can boot machines and then runs `scenario`, with the folder that it needs. Returns
+/// `None` if the test is skipped.
+pub(crate) fn shell_with_machines(scenario: &str) -> Option<(Command, TempDir)> {
     let Some(release) = std::env::var_os("KVD_RELEASE") else {
-        return skip("tests/guides/run prepares the machines for the guides");
+        skip("tests/guides/run prepares the machines for the guides");
+        return None;
     };
     // Not in /tmp, which may be in memory.
     let given = tempfile::tempdir_in("/var/tmp").unwrap();
@@ -413,15 +417,21 @@ fn run_stages(name: &str, setup: &str, stages: &[Stage<'_>]) {
         let on_machines = script_of(steps, &tag);
         writeln!(script, "script_of[{}]={}", quoted(guide), quoted(&on_machines)).unwrap();
     }
-    writeln!(script, "{setup}").unwrap();
-    for (guide, check) in stages {
-        writeln!(script, "follow {}\n{check}", quoted(guide)).unwrap();
-    }
+    script.push_str(scenario);
     // In a file, because Linux limits an argument to 128 KiB.
     let script_file = given.path().join("scenario.sh");
     fs::write(&script_file, script).unwrap();
     let mut command = Command::new("unshare");
     command.args(NAMESPACES).arg("bash").arg(script_file);
+    Some((command, given))
+}
+
+fn run_stages(name: &str, setup: &str, stages: &[Stage<'_>]) {
+    let mut scenario = format!("{setup}\n");
+    for (guide, check) in stages {
+        writeln!(scenario, "follow {}\n{check}", quoted(guide)).unwrap();
+    }
+    let Some((mut command, _given)) = shell_with_machines(&scenario) else { return };
     let output = command.output().unwrap();
     let text = |bytes| String::from_utf8_lossy(bytes).into_owned();
     let (stdout, stderr) = (text(&output.stdout), text(&output.stderr));
@@ -445,7 +455,7 @@ fn script_of(steps: &[Step], tag: &str) -> String {
     script
 }
 
-const SCENARIO_FILES: [&str; 9] = [
+const SCENARIO_FILES: [&str; 10] = [
     "setup",
     "join",
     "recovery",
@@ -455,6 +465,7 @@ const SCENARIO_FILES: [&str; 9] = [
     "kubeadm",
     "installers",
     "containers",
+    "mishaps",
 ];
 
 const NAMESPACES: [&str; 7] =

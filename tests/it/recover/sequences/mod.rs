@@ -1,6 +1,7 @@
 //! Recoveries in random order on four machines, so that each meets what the earlier ones have left behind:
 //! old data, old members, and the backups of several clusters. `SEED=N` repeats the order of a run.
 
+mod advice;
 mod writer;
 
 use std::collections::BTreeSet;
