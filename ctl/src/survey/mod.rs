@@ -187,6 +187,7 @@ async fn survey_endpoints(options: &Options) -> Result<Survey, Failure> {
         .unmatched_endpoints
         .extend(seen.answers.into_iter().map(|answer| non_member(answer, cluster)));
     survey.unmatched_endpoints.sort_by_key(|it| position(&options.endpoints, &it.endpoint));
+    survey.name_successors();
     survey.members.sort_by(|one, other| one.name.cmp(&other.name));
     survey.discard_other_clusters(listed_by);
     check_silent_members(options, &mut survey).await;
@@ -331,7 +332,7 @@ fn other_member(answer: MemberAnswer, cluster: u64) -> UnreachableEndpoint {
     let cause = if answer.header.cluster_id == cluster {
         Diagnosis::new("another member answers there", advice)
     } else {
-        Diagnosis::other_cluster(answer.header.cluster_id)
+        Diagnosis::other_cluster(&answer.header)
     };
     UnreachableEndpoint { endpoint: answer.endpoint, cause }
 }

@@ -2,7 +2,7 @@
 
 use serde::{Deserialize, Serialize};
 
-use crate::health::{LostWrites, Repairs, Sighting};
+use crate::health::{AwaitedMachine, LostWrites, Repairs, Sighting, Successor};
 
 /// Number of fsyncs since the start that a meaningful percentile needs.
 const FSYNCS_MIN: f64 = 100.0;
@@ -33,6 +33,11 @@ pub struct MemberMetrics {
     /// ID of a member that has stopped because its disk lost acknowledged writes, as it reported to
     /// this member.
     pub lost_data: Option<u64>,
+    /// ID and revision of each member that has stopped because it has writes that this one has lost. The
+    /// revision is -1 if it is not known.
+    pub diverged_peers: Vec<(u64, i64)>,
+    /// Term of the last entry in its log. `None` for etcd, and for kvd up to 1.2.
+    pub last_term: Option<u64>,
     /// The members that it cannot reach, each with the reason.
     pub unreachable_peers: Vec<String>,
     /// An advertised address that its machine no longer has.
@@ -62,6 +67,8 @@ pub struct MemberMetrics {
     pub standbys: Vec<u64>,
     /// The running members of other clusters that this member knows of.
     pub sightings: Vec<Sighting>,
+    pub successors: Vec<Successor>,
+    pub awaited: Vec<AwaitedMachine>,
     pub repairs: Repairs,
     pub old_copies: Vec<OldCopy>,
 }
@@ -183,6 +190,7 @@ impl MemberMetrics {
                 "kvd_election_timeout_seconds" => metrics.election_timeout = Some(value),
                 "kvd_certificate_lifetime_seconds" => metrics.certificate_lifetime = Some(value),
                 "kvd_force_new_cluster" => metrics.has_force_new_cluster = value > 0.0,
+                "kvd_wal_last_term" => metrics.last_term = Some(value as u64),
                 "kvd_wal_on_btrfs" => metrics.is_log_on_btrfs = value > 0.0,
                 "kvd_leader_priority" => metrics.leader_priority = value,
                 "kvd_disk_size_bytes" => disk.size = value,
@@ -209,10 +217,14 @@ impl MemberMetrics {
     fn read_labels(&mut self, name: &str, value: f64) {
         let remote = |family: &str| {
             let (_, rest) = name.strip_prefix(family)?.split_once("Remote=\"")?;
-            u64::from_str_radix(rest.split('"').next()?, 16).ok().filter(|_| value > 0.0)
+            u64::from_str_radix(rest.split('"').next()?, 16).ok().filter(|_| value != 0.0)
         };
         self.lost_data = remote("kvd_network_peer_lost_data{").or(self.lost_data);
         self.connected_peers.extend(remote("etcd_network_active_peers{"));
+        let diverged = remote("kvd_network_peer_diverged_revision{");
+        self.diverged_peers.extend(diverged.map(|id| (id, value as i64)));
+        self.successors.extend(Successor::from_series(name));
+        self.awaited.extend(AwaitedMachine::from_series(name));
         self.sightings.extend(Sighting::from_series(name));
         if let Some([command, path]) = label_values(name, "kvd_old_copy_bytes", ["command", "path"])
         {

@@ -7,6 +7,7 @@
 //! ```
 //! This crate makes no requests. A new check is a function in `findings`, and a line in its list.
 
+mod damage;
 mod findings;
 mod lost_writes;
 mod metrics;
@@ -14,7 +15,9 @@ mod repairs;
 mod sighting;
 mod summary;
 mod survey;
+mod vacancies;
 
+pub use damage::{Damage, Extent, KnownMember};
 pub use findings::{FSYNC_S_MAX, Finding, Remedy, Severity, State, Step, Topic};
 pub use lost_writes::LostWrites;
 pub use metrics::{Backups, Disk, MemberMetrics, OldCopy, Wear, fsync_quantile};
@@ -25,6 +28,7 @@ pub use survey::{
     ClockOffset, Contact, Diagnosis, Member, MemberAnswer, Survey, TakeoverWait,
     UnreachableEndpoint, without_scheme,
 };
+pub use vacancies::{AwaitedMachine, Successor};
 
 /// File in a member's data directory with the client URLs of all members, one in each line.
 pub const MEMBER_ENDPOINTS_FILE: &str = "member/endpoints";

@@ -6,7 +6,7 @@ use base::text;
 use futures_util::future::join_all;
 use proto::etcdserverpb::{ResponseHeader, StatusResponse};
 
-use crate::health::{MemberMetrics, Sighting};
+use crate::health::{Damage, MemberMetrics, Sighting, Successor};
 use crate::transport::Certificate;
 
 /// Number of unapplied entries above which a member is checked for lag.
@@ -107,8 +107,10 @@ pub struct Diagnosis {
     pub is_tls_failure: bool,
     /// True if kvd runs there, and waits to take over from etcd.
     pub is_takeover: bool,
-    /// True if a member of another cluster answers there.
-    pub is_other_cluster: bool,
+    /// If a member of another cluster answers there, its revision.
+    pub revision_of_other_cluster: Option<i64>,
+    /// Set if kvd runs there, and waits for its replacement.
+    pub damage: Option<Box<Damage>>,
 }
 
 /// How far a failed call has got.
@@ -131,16 +133,18 @@ impl Diagnosis {
             server_time: None,
             is_tls_failure: false,
             is_takeover: false,
-            is_other_cluster: false,
+            revision_of_other_cluster: None,
+            damage: None,
         }
     }
 
-    /// For a member's address at which a member of the cluster `cluster_id` answers.
-    pub fn other_cluster(cluster_id: u64) -> Self {
+    /// For a member's address at which a member of another cluster answers with this header.
+    pub fn other_cluster(header: &ResponseHeader) -> Self {
+        let cluster_id = header.cluster_id;
         let reason = format!("a member of another cluster, {cluster_id:x}, answers there");
         let advice = "run kvctl doctor on that machine before you change any member, because it may \
                       have been restored or recovered; otherwise check the URLs that the member advertises";
-        Self { is_other_cluster: true, ..Self::new(reason, advice) }
+        Self { revision_of_other_cluster: Some(header.revision), ..Self::new(reason, advice) }
     }
 }
 
@@ -150,6 +154,8 @@ pub struct TakeoverWait {
     /// True if it waits for its replacement instead of a takeover.
     #[serde(default)]
     pub is_damaged: bool,
+    /// `None` for a takeover, and for kvd 1.2.
+    pub damage: Option<Damage>,
     pub reason: String,
     pub advice: String,
 }
@@ -157,7 +163,10 @@ pub struct TakeoverWait {
 impl From<TakeoverWait> for Diagnosis {
     fn from(wait: TakeoverWait) -> Self {
         if wait.is_damaged {
-            return Self::new(wait.reason, wait.advice);
+            return Self {
+                damage: wait.damage.map(Box::new),
+                ..Self::new(wait.reason, wait.advice)
+            };
         }
         let reason = format!("kvd has not taken over from etcd yet: {}", wait.reason);
         Self { is_takeover: true, ..Self::new(reason, wait.advice) }
@@ -195,10 +204,25 @@ impl Survey {
                 && answer.header.cluster_id == other.cluster_id
             {
                 let endpoint = answer.endpoint.clone();
-                let cause = Diagnosis::other_cluster(other.cluster_id);
+                let cause = Diagnosis::other_cluster(&answer.header);
                 member.answer = Err(UnreachableEndpoint { endpoint, cause });
             }
         }
+    }
+
+    /// Gives the learners of unfinished replacements the names of their machines. The member list has a name
+    /// only once its member has started.
+    pub fn name_successors(&mut self) {
+        for position in 0..self.members.len() {
+            if let Some(successor) = self.successor(&self.members[position]) {
+                self.members[position].name = successor.name.clone();
+            }
+        }
+    }
+
+    pub(super) fn successor(&self, member: &Member) -> Option<&Successor> {
+        let metrics = self.answers().flat_map(|answer| &answer.metrics);
+        metrics.flat_map(|it| &it.successors).find(|it| it.id == member.id && member.is_learner)
     }
 
     /// True if the member is a learner that is meant to stay one.
@@ -255,6 +279,10 @@ impl Survey {
 }
 
 impl Member {
+    pub(super) fn damage(&self) -> Option<&Damage> {
+        self.answer.as_ref().err()?.cause.damage.as_deref()
+    }
+
     /// Returns the member's name as printable text, or its ID if it has no name yet.
     pub fn title(&self) -> String {
         if self.name.is_empty() { format!("{:x}", self.id) } else { text::printable(&self.name) }

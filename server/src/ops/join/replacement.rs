@@ -12,6 +12,7 @@
 
 use std::sync::Arc;
 
+use client::health::Successor;
 use http::{Request, Response, StatusCode};
 use serde::{Deserialize, Serialize};
 use store::LogId;
@@ -20,7 +21,7 @@ use store::mvcc::{Member, Store};
 use store::wal::Wal;
 use tokio::sync::mpsc;
 
-use super::standby;
+use super::{standby, tokens};
 use crate::config::Url;
 use crate::consensus::Unavailable;
 use crate::net::peer_request::{self, JOIN_TIMEOUT};
@@ -32,8 +33,12 @@ use crate::raft::{Change, ChangeError};
 use crate::remedy;
 use crate::replica::Replica;
 use crate::replica::records::Record;
+use crate::telemetry::metrics::METRICS;
 
 const RECORD: &str = "replacement";
+
+/// Start of the reason that a member of another cluster gives.
+pub const OTHER_CLUSTER: &str = "it belongs to another cluster";
 
 #[derive(Clone, Copy, Deserialize, Serialize)]
 pub struct ReplacementRequest {
@@ -43,6 +48,8 @@ pub struct ReplacementRequest {
     pub incarnation: u64,
     /// Term and index of the last entry that the member knows to be committed.
     pub committed: (u64, u64),
+    /// The revision up to which its data can be read. A member of kvd 1.2 does not send it.
+    pub revision: Option<i64>,
 }
 
 impl ReplacementRequest {
@@ -120,6 +127,34 @@ pub(super) fn inherited_role(store: &Store, id: u64) -> Option<Role> {
     Replacement::read(store).value.filter(|it| it.new_id == id).map(|it| it.role)
 }
 
+/// Returns the learners that do not have the role of the removed member that they replace yet, whether that has
+/// asked for its replacement or an operator has.
+pub fn unfinished(store: &Store) -> Vec<Successor> {
+    let standbys = standby::current(store);
+    let mut replacements = Vec::from_iter(Replacement::read(store).value);
+    for token in tokens::stored(store) {
+        let Some(old_id) = token.replaces else { continue };
+        replacements.extend(token.used_by.into_iter().map(|new| Replacement {
+            old_id,
+            new_id: new.member_id,
+            name: new.name,
+            peer_urls: vec![new.peer_url],
+            role: if standbys.contains(&new.member_id) { Role::Standby } else { Role::Voter },
+        }));
+    }
+
+    replacements.retain(|it| {
+        store.is_removed(it.old_id) && store.is_learner(it.new_id) && !it.is_complete(store)
+    });
+    let to_successor = |it: Replacement| Successor {
+        id: it.new_id,
+        old_id: it.old_id,
+        name: it.name,
+        is_voter: it.role == Role::Voter,
+    };
+    replacements.into_iter().map(to_successor).collect()
+}
+
 pub struct Replacer {
     pub replica: Replica,
     pub cluster_id: u64,
@@ -144,7 +179,7 @@ impl Replacer {
     async fn replace(&self, request: &ReplacementRequest) -> Result<u64, ReplacementResponse> {
         if request.cluster_id != self.cluster_id {
             return Err(wait(format!(
-                "it belongs to another cluster, {:x}; if that was recovered from this one, join it",
+                "{OTHER_CLUSTER}, {:x}; if that was recovered from this one, join it",
                 self.cluster_id
             )));
         }
@@ -247,6 +282,7 @@ impl Replacer {
         if index <= self.replica.store().applied().index && here.is_none_or(|id| id == committed) {
             return Ok(());
         }
+        METRICS.raft.peer(request.member_id).set_diverged(request.revision);
         Err(ReplacementResponse::Refused(format!(
             "this member has the committed entry {committed}, which the others lack, so their disks have \
              lost writes too. To keep its data, stop all members and run kvd recover here. To keep \

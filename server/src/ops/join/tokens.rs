@@ -9,6 +9,7 @@ use base::panics::lock;
 use proto::kvdpb::JoinToken;
 use proto::kvdpb::join_token::State;
 use serde::{Deserialize, Serialize};
+use store::mvcc::Store;
 
 use super::RETRY_PAUSE;
 use super::token::{self, Token};
@@ -98,6 +99,14 @@ impl StoredToken {
 
 fn read(replica: &Replica, hash: &str) -> Record<TokenRecord> {
     Record::read(&replica.store(), format!("{RECORD_PREFIX}{hash}"))
+}
+
+/// Returns all tokens, as far as this member has applied the log.
+pub(super) fn stored(store: &Store) -> impl Iterator<Item = TokenRecord> {
+    store
+        .records(RECORD_PREFIX)
+        .into_iter()
+        .filter_map(|(_, json)| serde_json::from_slice(&json).ok())
 }
 
 /// Returns all tokens, linearizably.

@@ -5,9 +5,10 @@ use std::io;
 use std::time::Instant;
 
 use base::text;
-use client::health::{self, Diagnosis, MemberAnswer, Survey, UnreachableEndpoint};
+use client::health::{self, Damage, Diagnosis, MemberAnswer, Survey, UnreachableEndpoint};
 use futures_util::future::{join_all, select_ok};
 use http::{Request, StatusCode};
+use proto::etcdserverpb::ResponseHeader;
 use store::mvcc::Member;
 
 use super::activity::Sample;
@@ -16,7 +17,7 @@ use super::report::MemberReport;
 use super::{Monitor, REPORT_TIMEOUT};
 use crate::config::Url;
 use crate::net::peer_request;
-use crate::raft::peer::pages::{DAMAGED_STATUS, READ_HEADER, REPORT_PATH};
+use crate::raft::peer::pages::{DAMAGED_STATUS, READ_HEADER, REPORT_PATH, damage_in};
 use crate::replica::records::now;
 
 pub struct ClusterSurvey {
@@ -38,9 +39,17 @@ enum Response {
     NoReport,
     /// The member runs, but one side refuses the certificate or the settings of the other.
     TlsFailed(String),
-    /// A member of the cluster with this ID answers instead.
-    OtherCluster(u64),
+    /// A member of another cluster answers instead.
+    OtherCluster(ResponseHeader),
+    Damaged(DamagedMember),
     Failed(String),
+}
+
+#[derive(Clone, Debug, thiserror::Error)]
+#[error("{reason}")]
+struct DamagedMember {
+    reason: String,
+    damage: Option<Damage>,
 }
 
 pub(super) async fn collect(monitor: &Monitor) -> ClusterSurvey {
@@ -81,9 +90,14 @@ pub(super) async fn collect(monitor: &Monitor) -> ClusterSurvey {
                 unreachable.cause.is_tls_failure = true;
                 Err(unreachable)
             }
-            Response::OtherCluster(id) => Err(UnreachableEndpoint {
+            Response::Damaged(DamagedMember { reason, damage }) => {
+                let mut unreachable = unreachable(member, reason);
+                unreachable.cause.damage = damage.map(Box::new);
+                Err(unreachable)
+            }
+            Response::OtherCluster(header) => Err(UnreachableEndpoint {
                 endpoint: member.peer_urls.join(","),
-                cause: Diagnosis::other_cluster(id),
+                cause: Diagnosis::other_cluster(&header),
             }),
             Response::Failed(reason) => Err(unreachable(member, reason)),
         };
@@ -92,6 +106,7 @@ pub(super) async fn collect(monitor: &Monitor) -> ClusterSurvey {
     }
     let is_serving = survey.answers().any(|answer| answer.read == Some(Ok(())));
     survey.is_serving = is_serving;
+    survey.name_successors();
     survey.mark_lagging(|id, _| applied_index(monitor, &members, id)).await;
     ClusterSurvey {
         health: survey,
@@ -127,7 +142,7 @@ async fn request_report(monitor: &Monitor, member: &Member) -> Response {
     let is_sighted = sightings.iter().any(|it| member.peer_urls.contains(&it.peer_url));
     match report.to_answer(endpoint, requested_at) {
         Some(answer) if is_sighted || answer.header.cluster_id != monitor.identity.cluster_id => {
-            Response::OtherCluster(answer.header.cluster_id)
+            Response::OtherCluster(answer.header)
         }
         Some(answer) if answer.header.member_id == member.id => {
             Response::Report(Box::new((answer, report)))
@@ -137,6 +152,9 @@ async fn request_report(monitor: &Monitor, member: &Member) -> Response {
 }
 
 fn failure(error: &anyhow::Error) -> Response {
+    if let Some(damaged) = error.downcast_ref::<DamagedMember>() {
+        return Response::Damaged(damaged.clone());
+    }
     let reason = text::without_errno(error.root_cause());
     // The TLS library gives its errors this kind.
     match error.root_cause().downcast_ref::<io::Error>().map(io::Error::kind) {
@@ -163,7 +181,10 @@ async fn fetch(monitor: &Monitor, member: &Member) -> anyhow::Result<Option<Memb
     match page.status() {
         StatusCode::OK => Ok(Some(serde_json::from_slice(page.body())?)),
         StatusCode::NOT_FOUND => Ok(None),
-        DAMAGED_STATUS => anyhow::bail!("{}", String::from_utf8_lossy(page.body())),
+        DAMAGED_STATUS => {
+            let reason = String::from_utf8_lossy(page.body()).into_owned();
+            Err(DamagedMember { reason, damage: damage_in(page.headers()) }.into())
+        }
         status => anyhow::bail!("it returned {status}"),
     }
 }

@@ -8,10 +8,12 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, bail};
 use base::text;
-use client::health::TakeoverWait;
+use client::health::{Damage, Extent, KnownMember, TakeoverWait};
 use http::{Request, StatusCode, Uri};
+use store::LogId;
 use store::datadir::{Identity, Reason, Replacement, markers};
 use store::disk::RealDisk;
+use store::mvcc::{Member, Store};
 use store::offline::repair::DamagedLog;
 use store::offline::salvage;
 use store::wal::{Wal, WalOptions};
@@ -23,13 +25,14 @@ use crate::net::listeners::BoundListeners;
 use crate::net::page::{TEXT, page};
 use crate::net::peer_request;
 use crate::net::tls::{Connector, TlsContexts};
-use crate::ops::join::replacement::{ReplacementRequest, ReplacementResponse};
+use crate::ops::join::replacement::{OTHER_CLUSTER, ReplacementRequest, ReplacementResponse};
 use crate::process::lobby::Lobby;
 use crate::process::peer_search;
 use crate::raft::peer::pages::{
-    DAMAGED_STATUS, PROCESS_HEADER, READABLE_REVISION_HEADER, REPLACEMENT_HEADER, REPLACEMENT_PATH,
-    REPORT_PATH,
+    DAMAGED_STATUS, PROCESS_HEADER, REPLACEMENT_HEADER, REPLACEMENT_PATH, REPORT_PATH,
+    describe_damage,
 };
+use crate::remedy;
 
 const WAITING: &str = "its files are damaged; waiting for the other members to replace it";
 /// Time for the response of a member, which commits three entries for it.
@@ -48,15 +51,16 @@ impl Patient<'_> {
         tls: &TlsContexts,
     ) -> anyhow::Result<()> {
         let old = log.identity;
+        // What cannot be applied only makes the member table and the revision older.
+        let _ = salvage::replay_readable(&self.dir, &log.base.store);
+        let damage = self.describe_data(&log.base.store);
         let request = ReplacementRequest {
             cluster_id: old.cluster_id,
             member_id: old.member_id,
             incarnation: rand::random(),
             committed: (log.report.committed.term, log.report.committed.index),
+            revision: Some(damage.readable.revision),
         };
-        // What cannot be applied only makes the member table and the revision older.
-        let _ = salvage::replay_readable(&self.dir, &log.base.store);
-        let revision = log.base.store.revision();
         let others = self.other_members(log, later_peers);
         if others.is_empty() {
             return Err(self.give_up(&format!(
@@ -66,15 +70,16 @@ impl Patient<'_> {
             )));
         }
 
-        let lobby = self.open_lobby(&request, revision, listeners, tls)?;
+        let lobby = self.open_lobby(&request, damage.clone(), listeners, tls)?;
         let runtime = runtime()?;
-        let asked = runtime.block_on(self.keep_asking(&request, &others, &tls.to_members, &lobby));
+        let asked =
+            runtime.block_on(self.keep_asking(&request, &damage, &others, &tls.to_members, &lobby));
         // Dropping it would wait for lookups at a name server that may be down.
         runtime.shutdown_background();
         let new = Identity { member_id: asked?, ..old };
 
         let outcome = format!(
-            "member {:x} was replaced by {:x}, which gets the data from the others, so nothing was lost. \
+            "member {:x} was replaced by {:x}, which gets all the data that the others have. \
              The old files are in {}",
             old.member_id,
             new.member_id,
@@ -102,10 +107,11 @@ impl Patient<'_> {
     fn open_lobby(
         &self,
         request: &ReplacementRequest,
-        revision: i64,
+        damage: Damage,
         listeners: &BoundListeners,
         tls: &TlsContexts,
     ) -> std::io::Result<Lobby> {
+        let wait = self.describe_wait(&damage, "asking the other members");
         let process = request.process();
         let report = format!("it waits for its replacement, because {}", self.damage);
         let for_peers = move |uri: &Uri| {
@@ -115,23 +121,45 @@ impl Patient<'_> {
                 _ => return None,
             };
             response.headers_mut().insert(PROCESS_HEADER, process.to_header());
-            response.headers_mut().insert(READABLE_REVISION_HEADER, revision.into());
+            describe_damage(response.headers_mut(), &damage);
             Some(response)
         };
-        let wait = self.describe_wait("asking the other members");
         Lobby::open(WAITING, wait, Box::new(for_peers), self.config, listeners, tls)
     }
 
-    fn describe_wait(&self, why: &str) -> TakeoverWait {
+    fn describe_data(&self, store: &Store) -> Damage {
+        let mut members: Vec<KnownMember> = Vec::new();
+        for Member { id, name, is_learner, peer_urls, client_urls, .. } in store.members() {
+            members.push(KnownMember { id, name, is_learner, peer_urls, client_urls });
+        }
+        let LogId { term, index } = store.applied();
+        Damage {
+            readable: Extent { revision: store.revision(), term, index },
+            members,
+            is_from_init: self.config.join.pki_dir.is_some(),
+            recover_command: self.recover_command(),
+        }
+    }
+
+    fn describe_wait(&self, damage: &Damage, why: &str) -> TakeoverWait {
+        let advice = if why.contains(OTHER_CLUSTER) {
+            let urls = store::cluster::join_urls(&self.config.initial_advertise_peer_urls);
+            format!(
+                "if that cluster was recovered from this one, do not recover again; to join it, {}",
+                remedy::add(&self.config.name, &urls)
+            )
+        } else {
+            format!(
+                "a replacement needs a quorum of the other voters. If most of them are lost or damaged, \
+                 kvctl doctor names the machine with the best data; if that is this one, run {}",
+                damage.recover_command
+            )
+        };
         TakeoverWait {
             is_damaged: true,
+            damage: Some(damage.clone()),
             reason: format!("it waits for its replacement ({why}), because {}", self.damage),
-            advice: format!(
-                "a replacement needs a quorum of the other voters, so start those that are down. If most \
-                 of them are lost or damaged, or there are none, stop all members, compare them with \
-                 {} --check, and recover the best one",
-                self.recover_command()
-            ),
+            advice,
         }
     }
 
@@ -139,6 +167,7 @@ impl Patient<'_> {
     async fn keep_asking(
         &self,
         request: &ReplacementRequest,
+        damage: &Damage,
         others: &[Url],
         connector: &Connector,
         lobby: &Lobby,
@@ -158,7 +187,7 @@ impl Patient<'_> {
                 reasons.push(format!("{url}: {reason}"));
             }
 
-            let wait = self.describe_wait(&reasons.join("; "));
+            let wait = self.describe_wait(damage, &reasons.join("; "));
             if logged_at.is_none_or(|at| at.elapsed() >= LOG_INTERVAL) {
                 logged_at = Some(Instant::now());
                 tracing::warn!("this member cannot start yet: {}; {}", wait.reason, wait.advice);
@@ -196,7 +225,7 @@ async fn ask(
     match response.status() {
         StatusCode::OK if response.body().is_empty() => bail!("its files are damaged too"),
         StatusCode::OK => Ok(serde_json::from_slice(response.body())?),
-        StatusCode::NOT_FOUND => bail!("its version of kvd cannot replace members"),
+        StatusCode::NOT_FOUND => bail!("its version of kvd cannot replace members; upgrade it"),
         status => bail!("it returned {status}"),
     }
 }

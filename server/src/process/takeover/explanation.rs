@@ -61,5 +61,5 @@ pub fn explain(
             format!("{GO_BACK}, and then switch again, beginning with the learner"),
         ),
     };
-    TakeoverWait { is_damaged: false, reason, advice }
+    TakeoverWait { is_damaged: false, damage: None, reason, advice }
 }

@@ -47,6 +47,7 @@ impl Lobby {
 
         let wait = TakeoverWait {
             is_damaged: false,
+            damage: None,
             reason: "contacting the other members".to_owned(),
             advice: "ask again in a few seconds".to_owned(),
         };

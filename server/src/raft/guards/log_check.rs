@@ -44,9 +44,19 @@ pub enum Contradiction {
 /// Start of every explanation. The leader looks for it in the error that answers its message.
 pub const LOST_DATA: &str = "the disk of a member has lost acknowledged writes: ";
 
+/// Marks the explanations in which the disk that has lost writes is not that of the member that stops.
+pub const OTHERS_LOST_DATA: &str = "Most members continued from an older state";
+const BEFORE_REVISION: &str = ", which has revision ";
+
+/// Returns the revision of the member that has sent an explanation with [`OTHERS_LOST_DATA`].
+pub fn revision_in(explanation: &str) -> Option<i64> {
+    let (_, rest) = explanation.split_once(BEFORE_REVISION)?;
+    rest.split('.').next()?.parse().ok()
+}
+
 impl Contradiction {
     /// Returns the message for operators. It is logged here and at the leader.
-    pub fn explain(&self, id: u64, leader: u64, members: &[Member]) -> String {
+    pub fn explain(&self, id: u64, leader: u64, members: &[Member], revision: i64) -> String {
         let own = members.iter().find(|member| member.id == id);
         let name = own.map_or("this member", |own| &own.name);
         let urls = own.map_or("URL".to_owned(), |own| own.peer_urls.join(","));
@@ -58,8 +68,8 @@ impl Contradiction {
         let steps = crate::remedy::replace(&format!("{id:x}"), name, &urls);
         let replace = format!("replace {name}: {steps}");
         let choice = format!(
-            "Most members continued from an older state while {name} was down. Nothing was \
-             changed at {name}. If the data of the other members is right, {replace}. If the \
+            "{OTHERS_LOST_DATA} while {name} was down. Nothing was \
+             changed at {name}{BEFORE_REVISION}{revision}. If the data of the other members is right, {replace}. If the \
              data of {name} is right, stop all members and run kvd recover on {name}, which \
              discards the later writes of the others"
         );

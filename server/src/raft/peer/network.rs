@@ -27,7 +27,7 @@ use super::{snapshot_transfer, wire};
 use crate::raft::guards::elections::{Elections, VOTE_TIMEOUT};
 use crate::raft::guards::incarnation::Incarnations;
 use crate::raft::guards::leader::LeaderLiveness;
-use crate::raft::guards::log_check::{Acknowledged, LOST_DATA};
+use crate::raft::guards::log_check::{Acknowledged, LOST_DATA, OTHERS_LOST_DATA, revision_in};
 use crate::raft::log::Log;
 use crate::raft::membership::request::Node;
 use crate::raft::read::confirmation::{Confirmations, RequestStamp};
@@ -124,12 +124,18 @@ fn committed(acknowledged: &Acknowledged, request: &AppendEntriesRequest<Types>)
     acknowledged.committed(request.vote.leader_id.term, committed)
 }
 
-/// Logs the error of a member whose disk has lost acknowledged writes, and sets the metric for it.
-/// The member answers with this error before it stops.
+/// Logs the error of a member that has found acknowledged writes to be lost, and sets the metric that says
+/// who has lost them. The member answers with this error before it stops.
 fn report_lost_data(peer: &metrics::Peer, error: &CallError) {
-    if matches!(error, CallError::Failed(why) if why.starts_with(LOST_DATA)) {
+    if let CallError::Failed(why) = error
+        && why.starts_with(LOST_DATA)
+    {
         tracing::error!("{error}");
-        peer.set_lost_data(true);
+        if why.contains(OTHERS_LOST_DATA) {
+            peer.set_diverged(revision_in(why));
+        } else {
+            peer.set_lost_data(true);
+        }
     }
 }
 

@@ -2,6 +2,9 @@
 
 use std::sync::{Arc, OnceLock};
 
+use base64::Engine as _;
+use base64::engine::general_purpose::STANDARD;
+use client::health::Damage;
 use futures_util::future::BoxFuture;
 use http::header::HeaderName;
 use http::{HeaderMap, HeaderValue, Request, StatusCode};
@@ -37,6 +40,21 @@ pub const REPLACEMENT_HEADER: HeaderName = HeaderName::from_static("x-kvd-replac
 pub const DAMAGED_STATUS: StatusCode = StatusCode::GONE;
 /// Header of that page with the revision up to which its data can be read.
 pub const READABLE_REVISION_HEADER: HeaderName = HeaderName::from_static("x-kvd-readable-revision");
+
+/// Header of that page with the [`Damage`], as JSON in Base64.
+const DAMAGE_HEADER: HeaderName = HeaderName::from_static("x-kvd-damage");
+
+pub fn describe_damage(headers: &mut HeaderMap, damage: &Damage) {
+    let encoded =
+        STANDARD.encode(serde_json::to_vec(damage).expect("it is plain text and numbers"));
+    headers.insert(DAMAGE_HEADER, encoded.try_into().expect("Base64 is fit for a header"));
+    headers.insert(READABLE_REVISION_HEADER, damage.readable.revision.into());
+}
+
+/// A member of kvd 1.2 sends only its revision.
+pub fn damage_in(headers: &HeaderMap) -> Option<Damage> {
+    serde_json::from_slice(&STANDARD.decode(headers.get(DAMAGE_HEADER)?).ok()?).ok()
+}
 
 /// The value of a [`REPLACEMENT_HEADER`], and the channel for the page that answers it.
 pub type ReplacementCall = (HeaderValue, oneshot::Sender<String>);

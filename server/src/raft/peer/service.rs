@@ -174,8 +174,9 @@ impl PeerService {
     /// Returns the error for a leader whose message contradicts this member's log. Ends the process
     /// after `EXIT_DELAY`, so that the leader gets the error first.
     fn stop_after_contradiction(&self, leader: u64, contradiction: Contradiction) -> Status {
-        let members = self.context.store_handle.load().members();
-        let why = contradiction.explain(self.me.member_id, leader, &members);
+        let store = self.context.store_handle.load();
+        let why =
+            contradiction.explain(self.me.member_id, leader, &store.members(), store.revision());
         if !self.is_stopping.swap(true, Ordering::Relaxed) {
             let why = why.clone();
             tokio::spawn(async move {

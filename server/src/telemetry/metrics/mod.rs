@@ -14,7 +14,7 @@ pub mod process;
 pub mod text;
 
 use std::collections::BTreeMap;
-use std::sync::atomic::AtomicU64;
+use std::sync::atomic::{AtomicI64, AtomicU64, Ordering::Relaxed};
 use std::sync::{LazyLock, Mutex};
 use std::time::{Duration, Instant};
 
@@ -144,6 +144,8 @@ pub struct Peer {
     pub answered_at: Mutex<Option<Instant>>,
     /// 1 if it stopped because its disk has lost acknowledged writes.
     pub lost_data: Counter,
+    /// Its revision, if it stopped because it has writes that this member has lost, and otherwise 0.
+    pub diverged_revision: AtomicI64,
     /// Index of the last log entry that it has acknowledged to this member as leader.
     pub match_index: AtomicU64,
     pub snapshots_sent: Transfers,
@@ -402,6 +404,7 @@ impl Raft {
             disconnected: Counter::new(),
             failure: Mutex::new(None),
             lost_data: Counter::new(),
+            diverged_revision: AtomicI64::new(0),
             match_index: AtomicU64::new(0),
             snapshots_sent: Transfers::new(),
             snapshots_received: Transfers::new(),
@@ -431,8 +434,15 @@ impl Peer {
         }
     }
 
+    /// Records that the member has writes that this one has lost. A member of kvd 1.2 does not send its revision.
+    pub fn set_diverged(&self, revision: Option<i64>) {
+        self.set_lost_data(false);
+        self.diverged_revision.store(revision.unwrap_or(-1), Relaxed);
+    }
+
     /// Records if the member has responded that its disk has lost acknowledged writes.
     pub fn set_lost_data(&self, lost: bool) {
+        self.diverged_revision.store(0, Relaxed);
         match (self.lost_data.get(), lost) {
             (0, true) => self.lost_data.add(1),
             (1.., false) => self.lost_data.subtract(1),

@@ -172,7 +172,7 @@ pub(super) fn unresponsive(survey: &Survey) -> Vec<Finding> {
         };
         let fix = match spare {
             // That machine may have the newer data, so it must not simply be replaced.
-            _ if unreachable.cause.is_other_cluster => first,
+            _ if unreachable.cause.revision_of_other_cluster.is_some() => first,
             None if survey.is_serving => "run \0=kvctl status\0 on a member's machine".to_owned(),
             // Without a quorum, the members cannot be changed.
             None if !member.is_learner => {

@@ -9,6 +9,7 @@ use store::wal::{FLUSH_BUCKETS_US, Wal};
 
 use crate::history::History;
 use crate::ops::backup::{BackupState, lost_writes, records};
+use crate::ops::join::replacement;
 use crate::ops::monitor::MonitorState;
 use crate::raft::Identity;
 use crate::replica::Replica;
@@ -56,6 +57,8 @@ impl MemberMetrics {
         text.gauge("etcd_server_is_leader", "1 if this member is the leader.", is_leader);
         let learner = raft_status.is_learner;
         text.gauge("etcd_server_is_learner", "1 if this member is a learner.", learner);
+        let last_term = self.wal.last().unwrap_or_default().term;
+        text.gauge("kvd_wal_last_term", "Term of the last entry in the WAL.", last_term);
         let id = format!("{:x}", self.identity.member_id);
         let versions = self.replica.versions();
         let cluster = versions.cluster().map(Minor::short);
@@ -122,6 +125,45 @@ impl MemberMetrics {
         }
         for id in ids {
             text.series("kvd_standby", &[("member_id", &format!("{id:x}"))], 1u64);
+        }
+    }
+
+    /// Writes the machines that the cluster is waiting for. kvctl relies on the order of the labels.
+    pub fn vacancies(&self, text: &mut MetricsPage) {
+        let store = self.replica.store();
+        let word = |is_true: bool| if is_true { "true" } else { "false" };
+
+        let name = "kvd_unfinished_replacement";
+        let successors = replacement::unfinished(&store);
+        if !successors.is_empty() {
+            text.family(
+                name,
+                "gauge",
+                "1 for each learner that is to take a removed member's place.",
+            );
+        }
+        for successor in successors {
+            let labels = [
+                ("is_voter", word(successor.is_voter)),
+                ("member_id", &format!("{:x}", successor.id)),
+                ("name", &successor.name),
+                ("replaces", &format!("{:x}", successor.old_id)),
+            ];
+            text.series(name, &labels, 1u64);
+        }
+
+        let name = "kvd_awaited_machine";
+        let awaited = self.monitor.sightings.awaited(&store);
+        if !awaited.is_empty() {
+            text.family(name, "gauge", "1 for each machine that has not joined since a rebuild.");
+        }
+        for machine in awaited {
+            let labels = [
+                ("is_standby", word(machine.is_standby)),
+                ("is_waiting", word(machine.is_waiting)),
+                ("name", &machine.name),
+            ];
+            text.series(name, &labels, 1u64);
         }
     }
 

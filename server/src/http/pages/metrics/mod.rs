@@ -4,6 +4,8 @@ mod member;
 
 pub use member::MemberMetrics;
 
+use std::sync::atomic::Ordering::Relaxed;
+
 use base::panics::lock;
 
 use crate::telemetry::metrics::text::MetricsPage;
@@ -14,6 +16,7 @@ pub fn page(sources: &MemberMetrics) -> String {
     let mut text = MetricsPage::default();
     sources.server(&mut text);
     sources.standbys(&mut text);
+    sources.vacancies(&mut text);
     sources.other_clusters(&mut text);
     sources.lost_writes(&mut text);
     sources.repairs(&mut text);
@@ -281,6 +284,12 @@ fn peers(text: &mut MetricsPage, sources: &MemberMetrics) {
     );
     for (id, peer) in &peers {
         text.series(name, &[("Remote", id.as_str())], peer.lost_data.get());
+    }
+    let name = "kvd_network_peer_diverged_revision";
+    let help = "Revision of a member that stopped because it has writes that this one has lost, or else 0.";
+    text.family(name, "gauge", help);
+    for (id, peer) in &peers {
+        text.series(name, &[("Remote", id.as_str())], peer.diverged_revision.load(Relaxed));
     }
 }
 
