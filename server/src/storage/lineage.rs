@@ -2,7 +2,7 @@
 //! predecessors if their members reappear.
 
 use serde::{Deserialize, Serialize};
-use store::mvcc::Store;
+use store::mvcc::{Member, Store};
 
 pub const RECORD: &str = "lineage";
 
@@ -15,6 +15,23 @@ pub struct Lineage {
     pub created: i64,
     /// Newest first.
     pub predecessors: Vec<Predecessor>,
+    /// The other machines of the cluster that this one has replaced.
+    #[serde(default)]
+    pub machines: Vec<FormerMachine>,
+}
+
+#[derive(Clone, Debug, Deserialize, Serialize)]
+pub struct FormerMachine {
+    pub name: String,
+    pub peer_urls: Vec<String>,
+    pub is_standby: bool,
+}
+
+impl FormerMachine {
+    /// A new card may keep only one of the two.
+    pub fn has_name_or_url(&self, name: &str, peer_urls: &[String]) -> bool {
+        self.name == name || self.peer_urls.iter().any(|url| peer_urls.contains(url))
+    }
 }
 
 #[derive(Clone, Debug, Deserialize, Serialize)]
@@ -25,6 +42,20 @@ pub struct Predecessor {
 }
 
 impl Lineage {
+    /// Returns the former machines that have not joined, unless others have taken their places.
+    pub fn missing_from(&self, members: &[Member]) -> Vec<FormerMachine> {
+        let has_joined = |machine: &FormerMachine| {
+            members.iter().any(|member| machine.has_name_or_url(&member.name, &member.peer_urls))
+        };
+        let vacancies = (self.machines.len() + 1).saturating_sub(members.len());
+        self.machines.iter().filter(|it| !has_joined(it)).take(vacancies).cloned().collect()
+    }
+
+    /// True for a week. After that, a machine that has not joined is taken to be retired.
+    pub fn is_recent(&self) -> bool {
+        base::text::now_ms() / 1000 - self.created < 7 * 24 * 3600
+    }
+
     /// Returns `None` for a cluster that was created in any other way.
     pub fn read(store: &Store) -> Option<Self> {
         let (_, encoded) = store.records(RECORD).pop()?;

@@ -11,17 +11,18 @@ use std::time::{Duration, Instant};
 use base::panics::lock;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
-use client::health::{Age, Sighting};
+use client::health::{Age, AwaitedMachine, Sighting};
 use futures_util::future::join_all;
-use http::Request;
-use serde::de::DeserializeOwned;
+use http::{Request, Response};
 use store::mvcc::Store;
 
 use super::report::MemberReport;
 use super::{Monitor, REPORT_TIMEOUT};
 use crate::config::Url;
 use crate::net::peer_request;
-use crate::raft::peer::pages::{ListedMember, REPORT_PATH, SIGHTING_HEADER, SIGHTING_PATH};
+use crate::raft::peer::pages::{
+    DAMAGED_STATUS, ListedMember, REPORT_PATH, SIGHTING_HEADER, SIGHTING_PATH,
+};
 use crate::raft::peer::probe::reaches_stranger;
 use crate::storage::lineage::Lineage;
 
@@ -33,17 +34,36 @@ const ANNOUNCEMENT_BYTES_MAX: usize = 2048;
 /// A lead in revisions that marks a rebuilt cluster: half of what a restore adds.
 const REBUILT_REVISION_LEAD: u64 = 500_000_000;
 
-/// The latest sighting at each peer URL, with its time.
 #[derive(Default)]
-pub struct Sightings(Mutex<BTreeMap<String, (Sighting, Instant)>>);
+pub struct Sightings {
+    /// The latest sighting at each peer URL, with its time.
+    running: Mutex<BTreeMap<String, (Sighting, Instant)>>,
+    /// The last time at which a damaged member was waiting at each peer URL.
+    damaged: Mutex<BTreeMap<String, Instant>>,
+}
 
 impl Sightings {
     /// Returns the recent sightings, except those of machines that have joined this cluster since.
     pub fn current(&self, store: &Store) -> Vec<Sighting> {
         let own_urls = MemberUrls::read(store).undisputed;
-        let mut by_url = lock(&self.0);
+        let mut by_url = lock(&self.running);
         by_url.retain(|url, (_, at)| at.elapsed() < SIGHTING_LIFETIME && !own_urls.contains(url));
         by_url.values().map(|(sighting, _)| sighting.clone()).collect()
+    }
+
+    /// Returns the machines that are still expected to join after a restore or a recovery.
+    pub fn awaited(&self, store: &Store) -> Vec<AwaitedMachine> {
+        let lineage = Lineage::read(store).unwrap_or_default();
+        let mut damaged = lock(&self.damaged);
+        damaged.retain(|_, at| at.elapsed() < SIGHTING_LIFETIME);
+
+        let missing =
+            lineage.missing_from(&store.members()).into_iter().map(|machine| AwaitedMachine {
+                is_waiting: machine.peer_urls.iter().any(|url| damaged.contains_key(url)),
+                name: machine.name,
+                is_standby: machine.is_standby,
+            });
+        missing.filter(|machine| machine.is_waiting || lineage.is_recent()).collect()
     }
 
     /// Records what a member of another cluster has sent about itself, unless it is malformed.
@@ -57,7 +77,7 @@ impl Sightings {
     }
 
     fn record(&self, sighting: Sighting) {
-        let mut by_url = lock(&self.0);
+        let mut by_url = lock(&self.running);
         by_url.retain(|url, (_, at)| at.elapsed() < SIGHTING_LIFETIME && *url != sighting.peer_url);
         if by_url.len() < SIGHTINGS_MAX {
             by_url.insert(sighting.peer_url.clone(), (sighting, Instant::now()));
@@ -156,8 +176,14 @@ async fn visit(
     is_disputed: bool,
 ) -> Option<()> {
     let url = Url::parse(peer_url).ok()?;
-    let report: MemberReport = fetch_json(monitor, &url, REPORT_PATH).await?;
-    let members: Vec<ListedMember> = fetch_json(monitor, &url, "/members").await?;
+    let page = fetch(monitor, &url, REPORT_PATH).await?;
+    if page.status() == DAMAGED_STATUS {
+        lock(&monitor.state.sightings.damaged).insert(peer_url.to_owned(), Instant::now());
+        return None;
+    }
+    let report: MemberReport = serde_json::from_slice(page.body()).ok()?;
+    let page = fetch(monitor, &url, "/members").await?;
+    let members: Vec<ListedMember> = serde_json::from_slice(page.body()).ok()?;
     let status = report.status()?;
     let header = status.header?;
     let name = members.iter().find(|member| member.id == header.member_id)?.name.clone();
@@ -207,7 +233,6 @@ async fn announce(monitor: &Monitor, to: &Url, age: Age) -> Option<()> {
     peer_request::fetch(&monitor.state.connector, to, request).await.ok().map(drop)
 }
 
-async fn fetch_json<T: DeserializeOwned>(monitor: &Monitor, url: &Url, path: &str) -> Option<T> {
-    let page = peer_request::fetch(&monitor.state.connector, url, Request::get(path)).await.ok()?;
-    serde_json::from_slice(page.body()).ok()
+async fn fetch(monitor: &Monitor, url: &Url, path: &str) -> Option<Response<Vec<u8>>> {
+    peer_request::fetch(&monitor.state.connector, url, Request::get(path)).await.ok()
 }

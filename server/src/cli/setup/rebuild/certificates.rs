@@ -230,9 +230,10 @@ mod tests {
         let own_cluster = Trace { members, ..copy(1, 11, 5, false) };
         let predecessors = own_cluster.as_predecessor().into_iter().collect();
         let mut successor = copy(2, 20, 6, false);
-        successor
-            .records
-            .insert(lineage::RECORD.to_owned(), encode(&Lineage { created: 0, predecessors }));
+        successor.records.insert(
+            lineage::RECORD.to_owned(),
+            encode(&Lineage { predecessors, ..Lineage::default() }),
+        );
 
         let all = [file, successor, own_cluster];
         let kept = Certificates::choose(&all[..1], &all, Some(CA)).kept;

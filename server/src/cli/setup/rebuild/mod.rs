@@ -30,8 +30,9 @@ pub(super) use self::old_cluster::{Answer, OldCluster, Peer};
 pub(super) use self::trace::Trace;
 use super::arguments::Arguments;
 use super::{init, print_line, quoted};
+use crate::config::InitialMember;
 use crate::replica::records::now;
-use crate::storage::lineage::{self, Lineage, PREDECESSORS_MAX, Predecessor};
+use crate::storage::lineage::{self, FormerMachine, Lineage, PREDECESSORS_MAX, Predecessor};
 
 /// k3s and RKE2 keep their certificate authorities below this prefix, encrypted with their token.
 const BOOTSTRAP_PREFIX: &[u8] = b"/bootstrap/";
@@ -70,7 +71,7 @@ impl Plan {
         let revisions = revisions.chain(backups.iter().map(Backups::highest_revision));
         Ok(Self {
             highest_revision: revisions.max().unwrap_or(0),
-            lineage: lineage_after(&own),
+            lineage: lineage_after(&own, &installation.member),
             certificates: Certificates::choose(&own, &traces, authority),
         })
     }
@@ -137,7 +138,7 @@ fn build_files(
 }
 
 /// Returns the lineage of a cluster that takes the place of these.
-fn lineage_after(traces: &[Trace]) -> Lineage {
+fn lineage_after(traces: &[Trace], founder: &InitialMember) -> Lineage {
     let mut predecessors: Vec<Predecessor> = Vec::new();
     let direct = traces.iter().rev().filter_map(Trace::as_predecessor);
     for candidate in direct.chain(traces.iter().rev().flat_map(Trace::predecessors)) {
@@ -146,7 +147,22 @@ fn lineage_after(traces: &[Trace]) -> Lineage {
         }
     }
     predecessors.truncate(PREDECESSORS_MAX);
-    Lineage { created: now(), predecessors }
+    let machines = traces.last().map(|replaced| other_machines(replaced, founder));
+    Lineage { created: now(), predecessors, machines: machines.unwrap_or_default() }
+}
+
+/// They keep their roles, except that a sole voter becomes a standby: two voters are worse than one.
+fn other_machines(old: &Trace, founder: &InitialMember) -> Vec<FormerMachine> {
+    let mut machines = old.machines();
+    let had_one_voter = machines.iter().filter(|machine| !machine.is_standby).count() == 1;
+    machines.iter_mut().for_each(|machine| machine.is_standby |= had_one_voter);
+
+    // A founder that is none of them takes the place of the last.
+    let vacancies = machines.len().saturating_sub(1);
+    let own_urls: Vec<String> = founder.peer_urls.iter().map(ToString::to_string).collect();
+    machines.retain(|machine| !machine.has_name_or_url(&founder.name, &own_urls));
+    machines.truncate(vacancies);
+    machines
 }
 
 /// Reminds users of k3s and RKE2 that their data is useless without a token that no backup contains.

@@ -6,6 +6,7 @@ use std::path::Path;
 
 use anyhow::Context as _;
 use bytes::Bytes;
+use client::health::Successor;
 use proto::internal::command::Op;
 use serde::de::DeserializeOwned;
 use store::LogId;
@@ -17,7 +18,8 @@ use store::snapshot::Snapshot;
 
 use crate::cli::setup::{print_line, quoted};
 use crate::ops::backup::records::{REPORT_PREFIX, Report};
-use crate::storage::lineage::{self, Lineage, Predecessor};
+use crate::ops::join::replacement;
+use crate::storage::lineage::{self, FormerMachine, Lineage, Predecessor};
 
 #[derive(Clone, Default)]
 pub(in crate::cli::setup) struct Trace {
@@ -30,6 +32,7 @@ pub(in crate::cli::setup) struct Trace {
     /// committed, so the term counts before the index.
     pub(super) last: LogId,
     pub(in crate::cli::setup) members: Vec<Member>,
+    pub(super) successors: Vec<Successor>,
     pub(super) records: BTreeMap<String, Bytes>,
 }
 
@@ -42,6 +45,7 @@ impl Trace {
             revision: store.revision(),
             last: store.applied(),
             members: store.members(),
+            successors: replacement::unfinished(store),
             records: store.records("").into_iter().collect(),
         };
         if state.loss.is_some() {
@@ -62,6 +66,7 @@ impl Trace {
             revision: snapshot.revision()?,
             last: state.applied,
             members: snapshot.members(),
+            successors: Vec::new(),
             records: records
                 .map(|(key, value)| (String::from_utf8_lossy(key).into_owned(), value.clone()))
                 .collect(),
@@ -117,6 +122,25 @@ impl Trace {
 
     pub(super) fn predecessors(&self) -> Vec<Predecessor> {
         self.record::<Lineage>(lineage::RECORD).unwrap_or_default().predecessors
+    }
+
+    /// Returns the machines of its members, and those that the cluster was waiting for.
+    pub(super) fn machines(&self) -> Vec<FormerMachine> {
+        let mut machines = Vec::new();
+        for member in &self.members {
+            let successor = self.successors.iter().find(|it| it.id == member.id);
+            machines.push(FormerMachine {
+                name: successor.map_or(&member.name, |it| &it.name).clone(),
+                peer_urls: member.peer_urls.clone(),
+                is_standby: successor.map_or(member.is_learner, |it| !it.is_voter),
+            });
+        }
+        machines.retain(|machine| !machine.name.is_empty());
+
+        if let Some(lineage) = self.record::<Lineage>(lineage::RECORD).filter(Lineage::is_recent) {
+            machines.extend(lineage.missing_from(&self.members));
+        }
+        machines
     }
 
     /// True if both are copies of one cluster, or of clusters with a common origin.
