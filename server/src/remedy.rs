@@ -29,8 +29,8 @@ pub fn add(name: &str, peer_urls: &str) -> String {
     match joins_by_token() {
         true => format!("run kvctl member token create {RUN_THE_LINE}"),
         false => format!(
-            "add it (kvctl member add {name} --peer-urls={peer_urls}) and start it with an empty \
-             data directory and --initial-cluster-state=existing"
+            "add it (kvctl member add {name} --peer-urls={peer_urls}) and start it with its old \
+             data directory moved aside and --initial-cluster-state=existing"
         ),
     }
 }
@@ -64,8 +64,8 @@ pub fn replace_other(id: u64) -> String {
              the machine of that member"
         ),
         false => format!(
-            "run kvctl member remove {id:x} and kvctl member add, and start that member with an \
-             empty data directory and --initial-cluster-state=existing"
+            "run kvctl member remove {id:x} and kvctl member add, and start that member with its old \
+             data directory moved aside and --initial-cluster-state=existing"
         ),
     }
 }
@@ -81,7 +81,7 @@ pub fn replace_in_lines(id: &str, name: &str, peer_urls: &str, data_dir: &str) -
         false => format!(
             "Run on another member:\n  kvctl member remove {id}\n  \
              kvctl member add {name} --peer-urls={peer_urls}\n\
-             Then start this member with {data_dir} empty and --initial-cluster-state=existing"
+             Then start this member with {data_dir} moved aside and --initial-cluster-state=existing"
         ),
     };
     format!("{steps}.\n{}", with_two_voters())
@@ -90,7 +90,9 @@ pub fn replace_in_lines(id: &str, name: &str, peer_urls: &str, data_dir: &str) -
 /// Returns the error of a member that was removed.
 pub fn removed() -> String {
     format!(
-        "the member has been permanently removed from the cluster: to use this machine again, {}",
+        "the member has been permanently removed from the cluster: to use this machine again, {}. If \
+         the cluster lists a newer member on it, as after booting an old card, kvctl doctor says how to \
+         replace that",
         add("NAME", "URL")
     )
 }
@@ -109,7 +111,7 @@ pub fn lost_log() -> String {
 pub fn copied() -> String {
     format!(
         "another process already runs as this member: the data directory was copied. To add this \
-         machine as a new member, empty that directory and {}. To replace the other process, stop \
+         machine as a new member, move that directory aside and {}. To replace the other process, stop \
          it first",
         add("NAME", "URL")
     )

@@ -140,7 +140,8 @@ async fn repeat_call(
     let unchecked = options.with_any_certificate();
     let status = tokio::select! {
         status = timeout_at(deadline, request_status(&unchecked, endpoint)) => status,
-        Some(wait) = takeover_wait(&unchecked, endpoint) => return Err(wait.into()),
+        // This page names commands and further endpoints, so its server must be the right one.
+        Some(wait) = takeover_wait(options, endpoint) => return Err(wait.into()),
     };
     match status {
         Ok(Ok(status)) => Ok(status),

@@ -18,7 +18,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use client::health::{
-    Diagnosis, Member, MemberAnswer, Survey, UnreachableEndpoint, without_scheme,
+    Diagnosis, KnownMember, Member, MemberAnswer, Survey, UnreachableEndpoint, without_scheme,
 };
 use client::transport;
 use futures_util::future::join_all;
@@ -37,25 +37,66 @@ use probe::{
 /// Time in which members notice that one of them has failed.
 const PEER_VIEW_DELAY: Duration = Duration::from_millis(2500);
 
-/// Collects the data of all members. If the endpoint is that of this machine's own member, and it is down,
-/// the other members are asked.
+/// Collects the data of all members. If the endpoint is that of a damaged member, or that of this machine's own
+/// member while it is down, the other members are asked.
 pub(crate) async fn survey_cluster(options: &Options) -> Result<Survey, Failure> {
-    let survey = survey_endpoints(options).await?;
-    let endpoints = node::cluster_of(Path::new("/"), &options.endpoints);
-    if !survey.members.is_empty() || endpoints.is_empty() {
-        return Ok(survey);
+    let mut survey = survey_endpoints(options).await?;
+    if survey.members.is_empty() {
+        survey = survey_others(options, survey).await?;
     }
+    let is_given = |answer: &&MemberAnswer| options.endpoints.contains(&answer.endpoint);
+    let reaches_voter = survey.answers().filter(is_given).any(|answer| !answer.status.is_learner);
+    let own_machine = node::examine(Path::new("/"), &options.endpoints);
+    Ok(Survey { reaches_no_voter: !reaches_voter, own_machine, ..survey })
+}
+
+/// `given` is the survey of the given endpoints, at which no member answers.
+async fn survey_others(options: &Options, given: Survey) -> Result<Survey, Failure> {
+    let mut endpoints = node::cluster_of(Path::new("/"), &options.endpoints);
+    endpoints.extend(members_known_to_damaged(&given).into_iter().flat_map(|it| it.client_urls));
+    endpoints.sort();
+    endpoints.dedup();
+    if endpoints.is_empty() {
+        return Ok(given);
+    }
+
     let mut of_others = survey_endpoints(&Options { endpoints, ..options.clone() }).await?;
+    if of_others.members.is_empty() {
+        of_others.members = silent_members(&of_others);
+    }
+    if of_others.members.is_empty() {
+        return Ok(given);
+    }
     // The user has not given these endpoints, and they may be outdated.
     of_others.unmatched_endpoints.clear();
-    if of_others.members.is_empty() {
-        return Ok(survey);
-    }
     // The others may have moved on without this machine's member, and then do not miss it.
     if of_others.members.iter().all(|member| member.answer.is_ok()) {
-        of_others.unmatched_endpoints = survey.unmatched_endpoints;
+        of_others.unmatched_endpoints = given.unmatched_endpoints;
     }
     Ok(of_others)
+}
+
+/// Returns the member list of the damaged member with the best data.
+fn members_known_to_damaged(survey: &Survey) -> Vec<KnownMember> {
+    let damaged = survey.unmatched_endpoints.iter().filter_map(|it| it.cause.damage.as_ref());
+    let best = damaged.max_by_key(|damage| damage.readable.rank());
+    best.map(|damage| damage.members.clone()).unwrap_or_default()
+}
+
+/// Returns the members of a cluster in which at most damaged ones run.
+fn silent_members(survey: &Survey) -> Vec<Member> {
+    let mut members = Vec::new();
+    for KnownMember { id, name, is_learner, peer_urls, client_urls } in
+        members_known_to_damaged(survey)
+    {
+        let attempts =
+            survey.unmatched_endpoints.iter().filter(|it| client_urls.contains(&it.endpoint));
+        let attempt = attempts.max_by_key(|it| it.cause.damage.is_some());
+        let answer = Err(attempt.cloned().unwrap_or_else(no_client_url));
+        members.push(Member { id, name, is_learner, peer_urls, answer });
+    }
+    members.sort_by(|one, other| one.name.cmp(&other.name));
+    members
 }
 
 /// Collects everything that the findings of `doctor` need.

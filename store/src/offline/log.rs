@@ -181,7 +181,7 @@ pub fn from_snapshot(dir: &DataDir, log: &Log, upto: u64) -> Result<Arc<Store>, 
             log.purged().index
         ),
         remedy:
-            "Remove this member from its cluster and add it again with an empty data directory; \
+            "Remove this member from its cluster and add it again with its data directory moved aside; \
                  a cluster of one has to be restored from a backup"
                 .into(),
     })

@@ -110,7 +110,7 @@ use crate::Fatal;
 const RECYCLED_MAX: usize = 2;
 
 const REMEDY: &str = "Nothing was changed. In a cluster: remove this member, add it again and \
-                      start it with an empty data directory. A single member: restore it from \
+                      start it with its data directory moved aside. A single member: restore it from \
                       its last snapshot file or backup";
 
 fn damaged(path: &Path, offset: u64, what: impl Into<String>) -> Fatal {

@@ -33,6 +33,16 @@ pub(super) fn data_dir(root: &Path) -> Option<String> {
     Member::read(root)?.get("data-dir").map(str::to_owned)
 }
 
+/// Returns the client URL of a member that `kvd init` or `kvd join` has set up.
+pub(super) fn url_from_init(root: &Path) -> Option<String> {
+    let member = Member::read(root)?;
+    member.get("pki-dir").and(member.get("advertise-client-urls")).map(str::to_owned)
+}
+
+pub(super) fn has_settings(root: &Path) -> bool {
+    Member::read(root).is_some_and(|member| !member.settings.is_empty())
+}
+
 struct Member {
     /// File that has its addresses.
     file: String,

@@ -6,6 +6,7 @@
 //! that a distribution's own store has ([`BUILT_IN`]). kine's sockets are ignored, because kine is
 //! no etcd. Only root can read most of these files, so other users usually get no settings.
 
+mod condition;
 mod member;
 
 use std::fs;
@@ -15,6 +16,7 @@ use base::text;
 use client::health::{MEMBER_ENDPOINTS_FILE, without_scheme};
 use saphyr_parser::{Event, Parser};
 
+pub(crate) use self::condition::examine;
 use crate::options::environment::Defaults;
 
 /// A file that configures the store of an API server, and the names of the settings in it:

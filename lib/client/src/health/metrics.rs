@@ -36,8 +36,8 @@ pub struct MemberMetrics {
     /// ID and revision of each member that has stopped because it has writes that this one has lost. The
     /// revision is -1 if it is not known.
     pub diverged_peers: Vec<(u64, i64)>,
-    /// Term of the last entry in its log. `None` for etcd, and for kvd up to 1.2.
-    pub last_term: Option<u64>,
+    /// Term and index of the last entry in its log. `None` for etcd, and for kvd up to 1.2.
+    pub last_entry: Option<(u64, u64)>,
     /// The members that it cannot reach, each with the reason.
     pub unreachable_peers: Vec<String>,
     /// An advertised address that its machine no longer has.
@@ -190,7 +190,8 @@ impl MemberMetrics {
                 "kvd_election_timeout_seconds" => metrics.election_timeout = Some(value),
                 "kvd_certificate_lifetime_seconds" => metrics.certificate_lifetime = Some(value),
                 "kvd_force_new_cluster" => metrics.has_force_new_cluster = value > 0.0,
-                "kvd_wal_last_term" => metrics.last_term = Some(value as u64),
+                "kvd_wal_last_term" => metrics.last_entry.get_or_insert_default().0 = value as u64,
+                "kvd_wal_last_index" => metrics.last_entry.get_or_insert_default().1 = value as u64,
                 "kvd_wal_on_btrfs" => metrics.is_log_on_btrfs = value > 0.0,
                 "kvd_leader_priority" => metrics.leader_priority = value,
                 "kvd_disk_size_bytes" => disk.size = value,

@@ -38,10 +38,27 @@ pub struct Survey {
     pub busiest_prefix: Option<String>,
     /// The prefix that takes the most of the quota, and its bytes, if kvctl has looked for it.
     pub largest_prefix: Option<(String, u64)>,
+    /// True if no given endpoint leads to a voter, so that changes have to be made on another machine.
+    pub reaches_no_voter: bool,
+    /// Set if kvctl runs on a machine with `kvd.service`, and was not pointed at another cluster.
+    pub own_machine: Option<OwnMachine>,
     /// True if a member has made the survey, and not kvctl.
     pub is_by_member: bool,
     /// Time of the survey by this machine's clock, in seconds since 1970.
     pub now: i64,
+}
+
+/// What the files of kvctl's machine say about its member, which matters if that does not answer.
+#[derive(Debug, PartialEq, Eq)]
+pub enum OwnMachine {
+    NotSetUp,
+    LostSettings,
+    /// Too full for a start.
+    FullDisk,
+    /// By `kvd init` or `kvd join`.
+    SetUp {
+        other_hosts: Vec<String>,
+    },
 }
 
 #[derive(Debug)]
@@ -237,6 +254,17 @@ impl Survey {
         let silent = self.members.iter().filter(|member| member.answer.is_err());
         let is_seen = |id: &u64| metrics().any(|it| it.connected_peers.contains(id));
         silent.map(|member| member.id).filter(is_seen).collect()
+    }
+
+    pub(super) fn voters(&self) -> Vec<&Member> {
+        self.members.iter().filter(|member| !member.is_learner).collect()
+    }
+
+    /// Returns how many more voters may fail, or `None` if too few are known to run for a quorum.
+    pub(super) fn spare_voters(&self) -> Option<usize> {
+        let voters = self.voters();
+        let running = voters.iter().filter(|member| self.is_running(member)).count();
+        running.checked_sub(voters.len() / 2 + 1)
     }
 
     pub fn leader(&self) -> Option<&Member> {

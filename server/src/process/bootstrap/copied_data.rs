@@ -44,7 +44,7 @@ pub fn check_not_copied(
         let why = format!(
             "the data directory {} is a copy: member {name} ({id:x}) runs at {} with the same \
              data, and two processes must not vote as one member. To add this machine as a new \
-             member, empty that directory and {}. To replace {name} by this machine, stop the \
+             member, move that directory aside and {}. To replace {name} by this machine, stop the \
              other process first",
             config.data_dir.display(),
             original.from,

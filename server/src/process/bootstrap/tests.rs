@@ -196,8 +196,8 @@ fn an_initial_member_must_be_unknown_to_running_members() {
     let own = initial_origin(&config).unwrap().identity;
     let Identity { cluster_id, member_id } = own;
     let check = |answers| check_unknown(&config, own, &peer_answers(answers));
-    let add = "add it (kvctl member add a --peer-urls=http://127.0.0.1:11) and start it with an \
-               empty data directory and --initial-cluster-state=existing";
+    let add = "add it (kvctl member add a --peer-urls=http://127.0.0.1:11) and start it with its old \
+               data directory moved aside and --initial-cluster-state=existing";
 
     check(vec![]).unwrap();
     check(vec![answer(B, cluster_id, vec![])]).unwrap();

@@ -161,7 +161,7 @@ impl PeerPages {
         {
             tracing::warn!(
                 "another process was started on a copy of this member's data directory, and is \
-                 rejected; find the machine with the cloned SD card, and empty its data directory"
+                 rejected; find the machine with the cloned SD card, and move its data directory aside"
             );
         }
         let mut page = match (request.uri().path(), &self.takeover) {

@@ -29,7 +29,7 @@ impl DamagedMember<'_> {
         let join = "on another one, and the line that it prints on this machine";
         let add = format!(
             "'kvctl member add {name} --peer-urls={peer_urls}' on another one, then start this one \
-             with an empty data directory and --initial-cluster-state=existing"
+             with its old data directory moved aside and --initial-cluster-state=existing"
         );
         let force = "restart the other voting member once with --force-new-cluster, because it has \
                      no quorum alone; run";

@@ -4,6 +4,8 @@ use std::collections::BTreeSet;
 
 use base::text;
 
+use super::remedy::OR;
+use super::steps::{at_voter, rebuild, save_and_stop};
 use super::{Finding, Severity, Topic};
 use crate::health::{Backups, LostWrites, Survey};
 
@@ -43,14 +45,15 @@ pub(super) fn lost_writes(survey: &Survey) -> Vec<Finding> {
     let losses: BTreeSet<&LostWrites> = metrics.flat_map(|it| &it.backups.lost_writes).collect();
     let to_finding = |lost: &LostWrites| {
         let why = "clients are working with outdated data; a disk has dropped writes, or kvd was started \
-                   on an old card or an old copy of its files";
+                   on an old card or an old copy of its files. Certificates that were revoked meanwhile \
+                   are valid again, so check kvctl cert list";
         let fix = format!(
-            "if the disk with the newer data still works, stop kvd and put that back. \
-             To keep the present data, run \0kvctl backups forget\0 and the alarm ends. To get the lost writes \
-             back instead, which discards everything written since, stop kvd on all members, and run this on \
-             {}: \0{}\0",
-            text::printable(&lost.member),
-            text::printable(&lost.command)
+            "if the disk with the newer data still works, stop kvd and put that back. {OR}To keep the present \
+             data, run {} and the alarm ends. {OR}To get the lost writes back instead, which discards \
+             everything written since, {}, and run {}",
+            at_voter(survey, "backups forget"),
+            save_and_stop(survey),
+            rebuild(survey, &text::printable(&lost.member), &lost.command)
         );
         Finding::new(Severity::Urgent, lost.to_string(), why, fix).notify("lost-writes", None)
     };

@@ -117,9 +117,9 @@ fn alarm_finding(survey: &Survey, alarm: &str, revision: i64) -> Finding {
 fn corruption_fix(survey: &Survey, member: Option<&Member>) -> String {
     match member {
         Some(member) => format!(
-            "'\0kvctl endpoint hashkv --cluster\0' shows which member differs; replace it, with an \
-             empty data directory: {}; then \0kvctl alarm disarm\0",
-            super::members::replacement(survey, member)
+            "'\0kvctl endpoint hashkv --cluster\0' shows which member differs; replace it: \
+             {}; then \0kvctl alarm disarm\0",
+            super::steps::replacement(survey, member)
         ),
         None => {
             "that member is not in the cluster; if '\0kvctl endpoint hashkv --cluster\0' shows \
@@ -248,7 +248,7 @@ pub(super) fn worn_disks(survey: &Survey) -> Vec<Finding> {
             || wear.days_left().is_some_and(|days| days < WORN_DAYS_LEFT);
         let what = format!("the card of {title} is wearing out: {wear}");
         let why = "a worn card becomes slow or read-only, or loses data";
-        let commands = super::members::card_change(survey, member);
+        let commands = super::steps::card_change(survey, member);
         let fix = format!("'\0kvctl top\0' shows what is written; for a new card: {commands}");
         let finding = Finding::new(Severity::Warning, what, why, fix);
         is_worn.then(|| finding.notify("wear", Some(member)))

@@ -3,16 +3,21 @@
 //! A rule is a function of the collected data, and reports only what they prove: missing data is no
 //! finding.
 
+mod absent;
 mod backups;
+mod copies;
 mod data;
 mod members;
 mod network;
 mod old_copies;
+mod own_machine;
+mod quorum;
 mod remedy;
 mod repairs;
 mod revocations;
 mod security;
 mod settings;
+mod steps;
 mod takeover;
 #[cfg(test)]
 mod tests;
@@ -118,12 +123,15 @@ impl Severity {
 /// All rules, in the order in which to treat their findings: possible causes come before their
 /// effects.
 const RULES: &[fn(&Survey) -> Vec<Finding>] = &[
-    members::no_answer,
+    own_machine::cannot_start,
+    own_machine::no_answer,
     two_clusters::other_clusters,
     network::changed_addresses,
-    members::no_leader,
-    members::separated_by_tls,
-    members::unresponsive,
+    copies::diverged,
+    quorum::no_leader,
+    quorum::separated_by_tls,
+    absent::unresponsive,
+    absent::awaited,
     members::out_of_reach,
     members::cut_off,
     network::failed_reads,
@@ -172,7 +180,7 @@ impl Survey {
         let mut findings: Vec<Finding> = RULES.iter().flat_map(|rule| rule(self)).collect();
         findings.sort_by_key(|finding| finding.severity);
         two_clusters::postpone_repairs(self, &mut findings);
-        if members::is_from_init(self) {
+        if steps::is_from_init(self) {
             findings.iter_mut().for_each(settings::name_as_in_config_file);
         }
         findings
@@ -184,7 +192,7 @@ impl Survey {
         let member = self.members.iter().find(|member| Some(member.id) == topic.member);
         let mut metrics = self.answers().filter_map(|answer| answer.metrics.as_ref().ok());
         match (topic.name.as_str(), member) {
-            (Topic::LEADER, _) => self.leader().is_some() || !members::is_quorum_unknown(self),
+            (Topic::LEADER, _) => self.leader().is_some() || !quorum::is_quorum_unknown(self),
             (Topic::SLOW_DISK, Some(member)) => {
                 member.answer.as_ref().is_ok_and(|it| it.fsync_p99().is_ok())
             }

@@ -70,5 +70,7 @@ fn is_settled(survey: &Survey) -> bool {
     survey.members.iter().all(takes_part)
         && survey.answers().all(is_current)
         && !survey.alarms().iter().any(|alarm| alarm.contains("CORRUPT"))
-        && metrics.all(|it| it.backups.lost_writes.is_empty() && it.sightings.is_empty())
+        && metrics.all(|it| {
+            it.backups.lost_writes.is_empty() && it.sightings.is_empty() && it.awaited.is_empty()
+        })
 }

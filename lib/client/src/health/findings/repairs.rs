@@ -2,7 +2,7 @@
 
 use base::text::humanize_measured_duration;
 
-use super::members::card_change;
+use super::steps::card_change;
 use super::{Finding, Severity, Topic};
 use crate::health::{Member, REPAIR_MEMORY_DAYS, Repairs, Survey};
 

@@ -53,7 +53,7 @@ fn answer(member_id: u64) -> MemberAnswer {
         connected_peers: Vec::new(),
         lost_data: None,
         diverged_peers: Vec::new(),
-        last_term: Some(2),
+        last_entry: Some((2, 1000)),
         successors: Vec::new(),
         awaited: Vec::new(),
         lost_address: None,

@@ -4,9 +4,12 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use base::text::printable;
 
-use super::members::{is_from_init, service_command};
+use super::remedy::{OR, on, on_each};
+use super::steps::{at_voter, is_from_init, replacement, service_command, then_join};
 use super::{Finding, Severity, Topic, join_names};
 use crate::health::{Age, Sighting, Survey, without_scheme};
+
+const SAVE: &str = "kvctl snapshot save <FILE>";
 
 /// Returns one finding for each other cluster.
 pub(super) fn other_clusters(survey: &Survey) -> Vec<Finding> {
@@ -64,37 +67,54 @@ fn finding(survey: &Survey, members: &[&Sighting]) -> Finding {
          a majority of its members is back"
     };
 
-    let fix = remedy(survey, *age, &ours, &theirs);
+    let fix = remedy(survey, members);
     Finding::new(Severity::Urgent, what, why, fix).notify("two-clusters", None)
 }
 
-fn remedy(survey: &Survey, age: Age, ours: &str, theirs: &str) -> String {
-    let save = "either may have writes that the other lacks, so first run \0=kvctl snapshot save <FILE>\0 \
-                on a machine of each";
+fn remedy(survey: &Survey, members: &[&Sighting]) -> String {
+    let ours: Vec<String> = survey.answering().map(|(member, _)| member.title()).collect();
+    let theirs = Vec::from_iter(BTreeSet::from_iter(members.iter().map(|it| printable(&it.name))));
     let stop = service_command(survey, "stop");
-    let rejoin = if is_from_init(survey) {
-        "To rejoin a stopped machine, run \0=kvctl member token create\0 in the cluster that you keep, or \
-         \0=kvctl member replace <NAME>\0 if that still lists it; the command that it prints sets the old data \
-         aside"
-    } else {
-        "To rejoin a stopped machine, move its data directory aside, and add it as a new member of the \
-         cluster that you keep"
-    };
-
-    let keep_newer = |older: &str, newer: &str| {
-        format!(
-            "To keep the newer cluster, run \0{stop}\0 on {older}; if it was only a rehearsal, stop \
-             {newer} instead"
-        )
-    };
-    let choose = match age {
-        Age::Older => keep_newer(theirs, ours),
-        Age::Newer => keep_newer(ours, theirs),
+    let (older, newer) = match members[0].age {
+        Age::Older => (&theirs, &ours),
+        Age::Newer => (&ours, &theirs),
         Age::Unknown => {
-            format!(
-                "Compare their data, and run \0{stop}\0 on the machines of the one that you give up"
-            )
+            return format!(
+                "either may have writes that the other lacks, so first run {}. Compare their data, and stop \
+                 the members of the one that you give up ({stop}). kvctl doctor in the other then says how \
+                 they rejoin",
+                on_each(&[ours[0].clone(), theirs[0].clone()], SAVE)
+            );
         }
     };
-    format!("{save}. {choose}. {rejoin}")
+
+    let rejoin = match members[0].age {
+        _ if !is_from_init(survey) => {
+            "; to rejoin a stopped machine, move its data directory aside, and add it as a new member".to_owned()
+        }
+        Age::Older => older.iter().map(|name| format!("; then run {}", rejoin(survey, name))).collect(),
+        _ => format!("; {} then says how to join it", on(&newer[0], "kvctl doctor")),
+    };
+    format!(
+        "either may have writes that the other lacks. {OR}To keep the newer cluster, run {}, and {}{rejoin}. \
+         {OR}If it was only a rehearsal, stop {} instead",
+        on(&older[0], SAVE),
+        on_each(older, &stop),
+        join_names(newer)
+    )
+}
+
+/// Returns the commands with which a stopped machine joins the surveyed cluster. They set its data aside.
+fn rejoin(survey: &Survey, name: &str) -> String {
+    if let Some(listed) = survey.members.iter().find(|member| member.title() == name) {
+        return replacement(survey, listed);
+    }
+    let mut awaited =
+        survey.answers().flat_map(|answer| &answer.metrics).flat_map(|it| &it.awaited);
+    let machine = [name.to_owned()];
+    let join = match awaited.any(|it| it.name == name && it.is_standby) {
+        true => then_join(&[], &machine),
+        false => then_join(&machine, &[]),
+    };
+    at_voter(survey, "member token create") + &join
 }

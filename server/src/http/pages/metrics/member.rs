@@ -57,8 +57,9 @@ impl MemberMetrics {
         text.gauge("etcd_server_is_leader", "1 if this member is the leader.", is_leader);
         let learner = raft_status.is_learner;
         text.gauge("etcd_server_is_learner", "1 if this member is a learner.", learner);
-        let last_term = self.wal.last().unwrap_or_default().term;
-        text.gauge("kvd_wal_last_term", "Term of the last entry in the WAL.", last_term);
+        let last = self.wal.last().unwrap_or_default();
+        text.gauge("kvd_wal_last_term", "Term of the last entry in the WAL.", last.term);
+        text.gauge("kvd_wal_last_index", "Index of the last entry in the WAL.", last.index);
         let id = format!("{:x}", self.identity.member_id);
         let versions = self.replica.versions();
         let cluster = versions.cluster().map(Minor::short);

@@ -61,6 +61,10 @@ impl Report {
 
 impl Finding {
     fn usable_remedies(&self) -> Vec<&Remedy> {
+        // Deleting old copies can wait.
+        if self.severity == "advice" && self.fix.contains(" rm ") {
+            return Vec::new();
+        }
         let can_fill_in = |step: &Step| {
             let mut placeholders = step.command.split(['<', '>']).skip(1).step_by(2);
             placeholders.all(|name| ["ADDRESS", "TOKEN", "FILE", "BACKUPS"].contains(&name))
@@ -192,7 +196,7 @@ impl Operator {
             if needs_no_data && (home.buy_machine(machine) || command.contains("<BACKUPS>")) {
                 command += &format!(" {}", home.options());
             }
-            if home.dead.contains(machine) {
+            if home.dead.contains(machine) || command.ends_with("--help") {
                 continue;
             }
             if command == "kvctl doctor" {
@@ -204,7 +208,7 @@ impl Operator {
             if !is_success && !command.starts_with("systemctl") {
                 break;
             }
-            let sets_up = command.starts_with("kvd ") && !command.ends_with("--help");
+            let sets_up = command.starts_with("kvd ");
             if sets_up || command.contains("--vacuum") {
                 self.tried.retain(|remedy| remedy == steps && !sets_up);
             }
