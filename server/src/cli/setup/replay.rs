@@ -3,6 +3,9 @@
 //!
 //! The entries are applied as a member applies them, with no timer and no client. So a lease expires exactly
 //! where the log says so, however long the restore takes.
+//!
+//! The name of a piece has the revision that the member had at its end, and the replay must arrive at the same.
+//! It goes on beyond the goal to the next such revision, so that this also proves a goal within a piece.
 
 use std::fs::{self, DirBuilder};
 use std::io::{Cursor, Read};
@@ -57,13 +60,16 @@ pub(super) fn reach_goal(
     let bytes = backup.packed_bytes()?;
     check_free_space(dir, 2 * bytes)?;
     let store = open_store(backup, &scratch.0)?;
-    let reached = log.apply(&store, goal)?;
-    print_line(&format!("With the archived WAL, the data has revision {}.", store.revision()));
-    Reached { time_ms: reached.time_ms.or(time_ms), ..reached }.check(arguments)?;
+    let mut proven = revision;
+    let reached = log.apply(&store, goal, &mut proven)?;
     let sizes = store.sizes();
+    let data = store.snapshot_source();
+    log.prove(&store, &mut proven)?;
+    print_line(&format!("With the archived WAL, the data has revision {}.", reached.revision));
+    Reached { time_ms: reached.time_ms.or(time_ms), ..reached }.check(arguments)?;
     check_free_space(dir, sizes.live_bytes + sizes.history_bytes)?;
     let result = LocalFile { path: dir.join(RESULT_FILE), is_copy: true };
-    snapshot::save(&store.snapshot_source(), &result.path, &mut |_| ControlFlow::Continue(()))?;
+    snapshot::save(&data, &result.path, &mut |_| ControlFlow::Continue(()))?;
     Ok(Some(result))
 }
 
@@ -172,8 +178,49 @@ impl<'a> FetchedLog<'a> {
         Ok(())
     }
 
+    /// Applies further pieces, until a recorded revision has confirmed the present one.
+    fn prove(&self, store: &Store, proven: &mut i64) -> anyhow::Result<()> {
+        let reached = store.revision();
+        let last_recorded = self.pieces.iter().rposition(|file| file.time_and_revision().is_some());
+        for file in &self.pieces[..last_recorded.map_or(0, |last| last + 1)] {
+            if *proven >= reached || file.last.index <= store.applied().index {
+                continue;
+            }
+            let content = fs::read(self.dir.join(file.to_string()))?;
+            for (id, payload) in pieces::decode(self.timeline, file, &content)? {
+                if id.index > store.applied().index {
+                    store.apply_within(id, decode(&payload)?.input(), None)?;
+                }
+            }
+            self.finish_piece(store, file, proven)?;
+        }
+        Ok(())
+    }
+
+    /// `proven` is the last revision on which the replay and the archive have agreed.
+    fn finish_piece(&self, store: &Store, file: &LogFile, proven: &mut i64) -> anyhow::Result<()> {
+        if let Some((_, recorded)) = file.time_and_revision() {
+            ensure!(
+                store.revision() == recorded,
+                "the archived WAL does not reproduce the cluster's data: it leads to revision {}, where {} \
+                 records {recorded}. This happens if kvd 1.2.0 has repaired a single member since the last \
+                 full backup. Nothing was changed. If the member still runs, make a new backup with kvctl \
+                 backups now. Otherwise, --revision {proven} restores the last state that is known to be right",
+                store.revision(),
+                self.timeline.path(file)
+            );
+            *proven = recorded;
+        }
+        // As the maintenance thread does, so that memory and disk stay bounded.
+        while store.compact_step()? {}
+        if store.checkpoint_due() {
+            store.checkpoint()?;
+        }
+        Ok(())
+    }
+
     /// Applies the entries up to the goal.
-    fn apply(&self, store: &Store, goal: Goal) -> anyhow::Result<Reached> {
+    fn apply(&self, store: &Store, goal: Goal, proven: &mut i64) -> anyhow::Result<Reached> {
         let wanted_ms = if let Goal::Time(period) = goal { Some(period.last_ms) } else { None };
         // The clock of a machine that has just been set up may be behind.
         let times =
@@ -200,11 +247,7 @@ impl<'a> FetchedLog<'a> {
                         last_change_ms = time_of(&entry).filter(|time_ms| *time_ms != 0);
                     }
                 }
-                // As the maintenance thread does, so that memory and disk stay bounded.
-                while store.compact_step()? {}
-                if store.checkpoint_due() {
-                    store.checkpoint()?;
-                }
+                self.finish_piece(store, file, proven)?;
             }
             anyhow::Ok(())
         };

@@ -9,6 +9,7 @@
 //! All times are Unix times in seconds.
 
 use store::LogId;
+use store::snapshot::RESTORE_REVISION_BUMP;
 
 use super::files::BackupFile;
 use super::listing::Listing;
@@ -216,7 +217,12 @@ fn ranges_of(timeline: Option<Timeline>, points: &[Point], now: i64) -> Vec<Rang
         // A piece continues the ranges that it overlaps; those may be several backups.
         let is_joined = |earlier: &mut Range| {
             let both = earlier.end.zip(point.log_file);
-            both.is_some_and(|((_, last), file)| file.continues(last.index) || last.index == index)
+            // kvd 1.2.0 went on with the log after a repair had raised the revision, which no replay repeats.
+            let has_jump = revision - earlier.revision > RESTORE_REVISION_BUMP as i64 / 2;
+            !has_jump
+                && both.is_some_and(|((_, last), file)| {
+                    file.continues(last.index) || last.index == index
+                })
         };
         while let Some(mut earlier) = ranges.pop_if(is_joined) {
             earlier.backups.append(&mut range.backups);
