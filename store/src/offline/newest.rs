@@ -18,6 +18,8 @@ pub struct NewestState {
     pub term: u64,
     /// Describes the entries of the log that cannot be read, if there are any.
     pub loss: Option<String>,
+    /// False if the log is damaged or ends before the state, even if that loses nothing.
+    pub is_intact: bool,
 }
 
 impl NewestState {
@@ -55,7 +57,8 @@ impl NewestState {
 
         let vote = log.recovered.vote.as_deref().and_then(|vote| Vote::decode(vote).ok());
         let term = vote.map_or(0, |vote| vote.term).max(store.applied().term);
-        Ok(Some(Self { store, term, loss: None }))
+        let is_intact = store.applied().index <= log.last().index;
+        Ok(Some(Self { store, term, loss: None, is_intact }))
     }
 
     fn salvage(dir: &DataDir) -> Result<Option<Self>, Fatal> {
@@ -73,6 +76,6 @@ impl NewestState {
                 store.revision()
             )
         });
-        Ok(Some(Self { store, term: last.term, loss }))
+        Ok(Some(Self { store, term: last.term, loss, is_intact: false }))
     }
 }

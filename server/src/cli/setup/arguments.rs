@@ -27,9 +27,9 @@ impl Goal {
     }
 
     /// Parses the value of `--time` or `--revision`, which is to replace `self`.
-    fn parse(self, option: &str, text: &str) -> Result<Self, String> {
+    fn parse(self, option: &str, text: &str, now_ms: i64) -> Result<Self, String> {
         let goal = match option {
-            "time" => Self::Time(text::parse_time(text, Zone::Utc, text::now_ms())?),
+            "time" => Self::Time(text::parse_time(text, Zone::Utc, now_ms)?),
             _ => Self::Revision(value::integer(text, 1, i64::MAX)?),
         };
         match (self, goal) {
@@ -64,6 +64,8 @@ pub(super) struct Arguments {
     /// The place or file of `kvd restore` or `kvd up --restore`, and its options.
     pub(super) backup: Option<Location>,
     pub(super) goal: Goal,
+    /// What `--time` would mean if a time without a zone were local.
+    pub(super) local_time: Option<Period>,
     pub(super) output: Option<PathBuf>,
     pub(super) identity: Option<PathBuf>,
     /// `--check`.
@@ -145,7 +147,7 @@ impl Arguments {
         match (option.map(|name| name.trim_start_matches('-')), self.command) {
             (Some("address"), _) => self.address = Some(Address::parse(&value()?)?),
             (Some("foreground"), _) if is_bare => self.foreground = true,
-            (Some("yes" | "y"), Join | Recover) if is_bare => self.assumes_yes = true,
+            (Some("yes" | "y"), Join | Restore | Recover) if is_bare => self.assumes_yes = true,
             (Some("arbiter"), _) if is_bare => options.push("--leader-priority=-1".to_owned()),
             (Some("check"), Restore | Recover) if is_bare => self.only_checks = true,
             (Some("list"), Restore) if is_bare => self.only_lists = true,
@@ -171,7 +173,10 @@ impl Arguments {
                 self.token_file = Some(value()?.into())
             }
             (Some(option @ ("time" | "revision")), Restore) => {
-                self.goal = self.goal.parse(option, &value()?)?;
+                let words = value()?;
+                let now_ms = text::now_ms();
+                self.goal = self.goal.parse(option, &words, now_ms)?;
+                self.local_time = text::parse_time(&words, Zone::Local, now_ms).ok();
             }
             (Some("output"), Restore) => self.output = Some(value()?.into()),
             (Some("identity"), Restore | Recover | Up) => self.identity = Some(value()?.into()),
@@ -262,7 +267,7 @@ mod tests {
             ("19700101T010000Z", 3600),
         ] {
             assert!(
-                matches!(Goal::Newest.parse("time", text), Ok(Goal::Time(it)) if it.last_ms == seconds * 1000 + 999),
+                matches!(Goal::Newest.parse("time", text, 0), Ok(Goal::Time(it)) if it.last_ms == seconds * 1000 + 999),
                 "{text}"
             );
         }

@@ -128,7 +128,7 @@ pub(super) const RESTORE: &str = "\
 kvd restore: start a new cluster from a backup
 
 Usage: kvd restore DIRECTORY|FILE|s3://BUCKET/PREFIX [--time TIME | --revision N] [--identity FILE]
-                   [--list | --check | --output FILE] [options of kvd init]
+                   [--list | --check | --output FILE | --yes] [options of kvd init]
 
 Verifies the newest backup in the directory or bucket, replays the archived WAL, and starts this
 machine's member on the result. Given a snapshot file, it restores only that file. The member's old data
@@ -136,15 +136,19 @@ is moved aside; its settings and its CA stay. The other machines then join again
 is printed. The revision advances by 1,000,000,000, so that clients with a cache, such as Kubernetes,
 notice the change.
 
+In a terminal, it first shows what it would replace, and asks. A wrong write or deletion needs no restore:
+see kvctl undo.
+
 Certificates from kvctl cert issue stay valid if the CA is kept, and revoked ones stay revoked. For
 kubeadm's pod, or a member that was set up by hand, it replaces the data and prints the next steps.
 
 Options:
   --time <time>
       Restore to this point in time, such as 2027-03-01T14:30:05+01:00, \"2027-03-01 14:30\" or
-      \"10m ago\". A time without a zone is in UTC, as in the names of the files. A time without seconds
-      means the end of that minute, and a date alone means the end of that day. If the backups do not
-      reach the time, a warning says how much older the data is.
+      \"10m ago\". A time without a zone is in UTC, as in the names of the files; in a terminal, it is
+      refused unless the machine is on UTC. A time without seconds means the end of that minute, and a date
+      alone means the end of that day. If the backups do not reach the time, a warning says how much older
+      the data is.
   --revision <number>
       Restore the state of this revision.
   --cluster <id>
@@ -156,6 +160,8 @@ Options:
       Only print the ranges of time and revisions that can be restored. This needs no member and no key.
   --check
       Only check the settings, the key, the checksums and the free space. The member goes on running.
+  --yes
+      Do not ask before the member is replaced.
   --max-age <duration>
       Fail if the newest moment that can be restored is older than this. For a scheduled --check.
   --output <file>

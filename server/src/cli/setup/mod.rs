@@ -52,6 +52,7 @@ pub fn run(args: &[String]) -> anyhow::Result<()> {
     if let Some(backup) = arguments.backup.as_ref().filter(|_| arguments.only_lists) {
         return restore::list(&arguments, backup);
     }
+    restore::check_time_zone(&arguments)?;
     if let Some((backup, output)) = arguments.backup.as_ref().zip(arguments.output.as_ref()) {
         return restore::to_file(&arguments, backup, output);
     }

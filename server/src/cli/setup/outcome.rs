@@ -29,7 +29,7 @@ impl Reached {
                 self.refuse(&format!("there is no log up to revision {wanted}"))?;
             }
             (None, Goal::Time(period)) => {
-                self.warn_if_before(period.last_ms.min(text::now_ms()))?
+                self.warn_if_before(period.last_ms.min(text::now_ms()), arguments.assumes_yes)?
             }
             (None, _) => {}
         }
@@ -47,7 +47,7 @@ impl Reached {
     }
 
     /// A script goes on, because it may want just the last backup before its time.
-    fn warn_if_before(&self, wanted_ms: i64) -> anyhow::Result<()> {
+    fn warn_if_before(&self, wanted_ms: i64, assumes_yes: bool) -> anyhow::Result<()> {
         let missing = self.time_ms.map_or(0, |time_ms| wanted_ms / 1000 - time_ms / 1000);
         if missing > 0 {
             print_line(&format!(
@@ -55,7 +55,10 @@ impl Reached {
                  writes made during it are missing.",
                 text::humanize_duration(missing as u64)
             ));
-            ensure!(confirm("Go on with the older data?") != Some(false), "nothing was changed");
+            ensure!(
+                assumes_yes || confirm("Go on with the older data?") != Some(false),
+                "nothing was changed"
+            );
         }
         Ok(())
     }

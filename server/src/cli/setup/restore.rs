@@ -3,21 +3,24 @@
 
 use std::fmt::Display;
 use std::fs;
+use std::io::IsTerminal as _;
 use std::ops::ControlFlow;
 use std::os::unix::fs::{DirBuilderExt as _, OpenOptionsExt as _};
 use std::path::Path;
 
 use anyhow::{Context, anyhow, bail, ensure};
-use base::text;
+use base::text::{self, Zone};
 use etcd_data::{Database, check_free_space, needed_bytes};
 use store::datadir::{DataDir, Reason};
 use store::snapshot::{Checksum, RESTORE_REVISION_BUMP, Snapshot, WithBumpedRevision};
 
-use super::arguments::Arguments;
+use super::arguments::{Arguments, Goal};
 use super::backup_source::{BackupSource, LocalFile, OLDER_BACKUP_HINT, open_target};
 use super::directories::check_writable;
 use super::machine::Machine;
-use super::rebuild::{self, Backups, Installation, Kind, OldCluster, Plan, Trace, backup_places};
+use super::rebuild::{
+    self, Backups, Installation, Kind, OldCluster, Plan, Trace, backup_places, report,
+};
 use super::{choice, init, print_line, replay};
 use crate::config::{Config, Location, S3Options};
 use crate::ops::backup::listing::Listing;
@@ -58,28 +61,97 @@ pub(super) fn replace_data(
     let (_file, snapshot) = open_checked(arguments, installation, &source)?;
     let restored = Trace::of_snapshot(&snapshot, source.cluster_id())?;
 
-    let locked = installation.machine.stop_member()?;
-    let replaced = locked.as_ref().and_then(|dir| Trace::of_directory(dir.path()));
-    installation.identify_member(replaced.as_ref())?;
+    let has_data = installation.machine.data.exists();
+    let present = has_data.then(|| Trace::of_directory(installation.data_dir())).flatten();
+    installation.identify_member(present.as_ref())?;
 
     let mut places = Vec::new();
     if source.highest_revision > 0 {
         places.push((from.clone(), S3Options::parse(&installation.settings)?));
     }
-    places.extend(backup_places(installation, replaced.as_ref()));
-    let backups = Backups::open_all(&places);
+    places.extend(backup_places(installation, present.as_ref()));
+    let mut backups = Backups::open_all(&places);
 
-    // A member that still runs, or a cluster that was rebuilt elsewhere, may be far ahead of the backups.
-    let running = replaced
-        .as_ref()
-        .and_then(|old| OldCluster::ask(&installation.config, old, &old.members).ok());
+    // `kvd up` has no data, and has just found that none of its machines has any.
+    let mut cluster = OldCluster::default();
+    if arguments.rebuilds() {
+        let old = present.as_ref().unwrap_or(&restored);
+        cluster = OldCluster::ask(&installation.config, old, &old.members)?;
+        print_consequences(&restored, present.as_ref(), &cluster);
+        report::print_newer_data(arguments, &restored, &cluster, &backups);
+    }
+    // Without a terminal, the restore goes ahead, because scripts rely on that.
+    if (has_data || cluster.is_up())
+        && !arguments.assumes_yes
+        && report::ask("Create a new cluster from the backup?")?
+    {
+        // Certificates may have been revoked while the user was thinking.
+        backups = Backups::open_all(&places);
+    }
 
+    let locked = installation.machine.stop_member()?;
+    let replaced = locked.as_ref().and_then(|dir| Trace::of_directory(dir.path()));
     let mut plan = Plan::new(arguments, installation, restored, replaced, &backups)?;
     plan.stay_above(source.highest_revision);
-    plan.stay_above(running.map_or(0, |cluster| cluster.highest_revision()));
+    // A member that still runs, or a cluster that was rebuilt elsewhere, may be far ahead of the backups.
+    plan.stay_above(cluster.highest_revision());
     let keys = plan.carry_out(arguments, installation, &snapshot, Reason::Restore)?;
     plan.print_certificates();
     Ok(keys)
+}
+
+/// `present` is the data of this machine's member.
+fn print_consequences(restored: &Trace, present: Option<&Trace>, cluster: &OldCluster) {
+    if let Some(present) = present {
+        print_line(&format!(
+            "The backup has revision {}, and replaces this data:",
+            restored.revision
+        ));
+        report::print_data(present, cluster);
+        if present.revision > restored.revision {
+            print_line(
+                "Warning: this machine has newer data than the backup, and those writes will be lost.",
+            );
+        }
+        print_line(
+            "The history for kvctl undo starts again. A wrong write or deletion needs no restore: kvctl undo \
+             takes it back while the cluster keeps running.",
+        );
+    }
+    if cluster.is_up() {
+        let advice = match cluster.is_majority(|peer| peer.is_running() && !peer.is_own) {
+            true => {
+                "Unless you stop the other members, there will be two clusters that both accept writes"
+            }
+            false => "It may need no restore",
+        };
+        print_line(&format!(
+            "Warning: the cluster still has a quorum (running: {}). {advice}; kvctl doctor shows what is wrong \
+             with it, if anything.",
+            cluster.running_names()
+        ));
+    }
+}
+
+/// `--time` is in UTC by default, but kvctl reads the same words as local time.
+pub(super) fn check_time_zone(arguments: &Arguments) -> anyhow::Result<()> {
+    let (Goal::Time(utc), Some(local)) = (arguments.goal, arguments.local_time) else {
+        return Ok(());
+    };
+    if utc == local {
+        return Ok(());
+    }
+    let choice = format!(
+        "write --time {} for local time, as kvctl reads it, or --time {} for UTC",
+        text::format_time(local.last_ms, Zone::Local),
+        text::format_time(utc.last_ms, Zone::Utc)
+    );
+    ensure!(
+        !std::io::stdin().is_terminal(),
+        "--time has no zone, and this machine is not on UTC; {choice}. Nothing was changed"
+    );
+    print_line(&format!("Warning: --time has no zone, and is read as UTC; {choice}."));
+    Ok(())
 }
 
 /// Refuses the files of a member: the newest writes are only in its log.

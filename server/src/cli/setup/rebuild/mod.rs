@@ -11,6 +11,7 @@ mod backups;
 mod certificates;
 mod installation;
 mod old_cluster;
+pub(super) mod report;
 mod trace;
 
 use std::ops::ControlFlow;
@@ -26,7 +27,7 @@ pub(super) use self::backups::{Backups, backup_places};
 use self::certificates::Certificates;
 pub(super) use self::certificates::revoked_in;
 pub(super) use self::installation::{Installation, Kind};
-pub(super) use self::old_cluster::{Answer, OldCluster, Peer};
+pub(super) use self::old_cluster::OldCluster;
 pub(super) use self::trace::Trace;
 use super::arguments::Arguments;
 use super::{init, print_line, quoted};

@@ -6,6 +6,7 @@ use std::time::{Duration, Instant};
 use anyhow::bail;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
+use client::health::Extent;
 use futures_util::future::join_all;
 use http::{Request, Response};
 use prost::Message as _;
@@ -18,12 +19,13 @@ use crate::http::client_runtime::runtime;
 use crate::net::peer_request;
 use crate::net::tls::Connector;
 use crate::ops::join::is_listening;
-use crate::raft::peer::pages::{DAMAGED_STATUS, READABLE_REVISION_HEADER, REPORT_PATH};
+use crate::raft::peer::pages::{DAMAGED_STATUS, READABLE_REVISION_HEADER, REPORT_PATH, damage_in};
 
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(5);
 /// A member goes on naming a leader that has just failed for less than this many election timeouts.
 const STALE_LEADER_TIMEOUTS: u32 = 5;
 
+#[derive(Default)]
 pub(in crate::cli::setup) struct OldCluster {
     pub(in crate::cli::setup) peers: Vec<Peer>,
 }
@@ -43,10 +45,12 @@ pub(in crate::cli::setup) enum Answer {
     /// The member waits for its replacement, and has no vote meanwhile.
     Damaged {
         revision: i64,
+        extent: Option<Extent>,
     },
     Member {
         revision: i64,
-        last_index: u64,
+        /// A member of kvd 1.2 does not report it.
+        extent: Option<Extent>,
         has_leader: bool,
     },
     OtherCluster {
@@ -107,22 +111,29 @@ impl OldCluster {
     pub(in crate::cli::setup) fn highest_revision(&self) -> i64 {
         let revisions = self.peers.iter().map(|peer| match peer.answer {
             Answer::Member { revision, .. } | Answer::OtherCluster { revision, .. } => revision,
-            Answer::Damaged { revision } => revision,
+            Answer::Damaged { revision, .. } => revision,
             Answer::None | Answer::Unknown => 0,
         });
         revisions.max().unwrap_or(0)
     }
 
-    /// Fails if the old cluster accepts writes, or could.
+    /// True if the old cluster accepts writes, or could.
+    pub(in crate::cli::setup) fn is_up(&self) -> bool {
+        self.has_leader() || self.has_majority()
+    }
+
+    pub(in crate::cli::setup) fn running_names(&self) -> String {
+        let running = self.peers.iter().filter(|peer| peer.is_running());
+        running.map(|peer| peer.name.as_str()).collect::<Vec<_>>().join(", ")
+    }
+
     pub(in crate::cli::setup) fn check_is_down(&self) -> anyhow::Result<()> {
-        if self.has_leader() || self.has_majority() {
-            let running = self.peers.iter().filter(|peer| peer.is_running());
-            let names: Vec<&str> = running.map(|peer| peer.name.as_str()).collect();
+        if self.is_up() {
             bail!(
                 "the cluster still has a quorum (running: {}), so it needs no recovery. Nothing was changed. \
                  kvctl doctor says how to replace a member that has failed. To abandon that cluster \
                  anyway, stop its members first",
-                names.join(", ")
+                self.running_names()
             );
         }
         Ok(())
@@ -176,7 +187,8 @@ impl Answer {
             Ok(Ok(page)) if page.status() == DAMAGED_STATUS => {
                 let header = page.headers().get(READABLE_REVISION_HEADER);
                 let revision = header.and_then(|text| text.to_str().ok()?.parse().ok());
-                Self::Damaged { revision: revision.unwrap_or(0) }
+                let extent = damage_in(page.headers()).map(|damage| damage.readable);
+                Self::Damaged { revision: revision.unwrap_or(0), extent }
             }
             Ok(Ok(page)) => Self::parse(&page, cluster_id).unwrap_or(Self::Unknown),
             // The TLS library gives its errors this kind.
@@ -197,7 +209,10 @@ impl Answer {
         Some(match header.cluster_id {
             // Without an ID to compare, a running cluster must not be dismissed as another one.
             id if cluster_id.is_none_or(|own| own == id) => {
-                Self::Member { revision, last_index: status.raft_index, has_leader }
+                let last_entry =
+                    serde_json::from_value(report["metrics"]["Ok"]["last_entry"].clone());
+                let extent = last_entry.ok().map(|(term, index)| Extent { revision, term, index });
+                Self::Member { revision, extent, has_leader }
             }
             id => Self::OtherCluster { id, revision, has_leader },
         })

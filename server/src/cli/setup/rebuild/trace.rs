@@ -6,7 +6,7 @@ use std::path::Path;
 
 use anyhow::Context as _;
 use bytes::Bytes;
-use client::health::Successor;
+use client::health::{Extent, Successor};
 use proto::internal::command::Op;
 use serde::de::DeserializeOwned;
 use store::LogId;
@@ -27,7 +27,9 @@ pub(in crate::cli::setup) struct Trace {
     pub(in crate::cli::setup) cluster_id: Option<u64>,
     /// The member that these files belong to.
     pub(super) member_id: Option<u64>,
-    pub(super) revision: i64,
+    pub(in crate::cli::setup) revision: i64,
+    /// Counted only in the files of a member.
+    pub(super) keys: u64,
     /// The last entry of the log that was applied. A deposed leader may have entries that were never
     /// committed, so the term counts before the index.
     pub(super) last: LogId,
@@ -43,6 +45,7 @@ impl Trace {
             cluster_id: dir.identity().map(|identity| identity.cluster_id),
             member_id: state.member_id(dir),
             revision: store.revision(),
+            keys: store.sizes().keys,
             last: store.applied(),
             members: store.members(),
             successors: replacement::unfinished(store),
@@ -64,6 +67,7 @@ impl Trace {
             cluster_id,
             member_id: None,
             revision: snapshot.revision()?,
+            keys: 0,
             last: state.applied,
             members: snapshot.members(),
             successors: Vec::new(),
@@ -113,6 +117,10 @@ impl Trace {
     /// Orders copies from old to new. A rebuild raises the revision, so this also works across clusters.
     pub(super) fn position(&self) -> (i64, LogId) {
         (self.revision, self.last)
+    }
+
+    pub(super) fn extent(&self) -> Extent {
+        Extent { revision: self.revision, term: self.last.term, index: self.last.index }
     }
 
     pub(super) fn as_predecessor(&self) -> Option<Predecessor> {

@@ -1,36 +1,35 @@
-//! Tells the user what a recovery would keep, what it may lose, and where better data is.
+//! Tells the user what a member has, and where better data is, and asks whether to go ahead.
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
 
 use base::text;
-use store::datadir::DataDir;
-use store::offline::NewestState;
+use client::health::Extent;
 
+use super::backups::Backups;
+use super::old_cluster::{Answer, OldCluster, Peer};
+use super::trace::Trace;
 use crate::cli::setup::arguments::Arguments;
 use crate::cli::setup::outcome::in_both_zones;
-use crate::cli::setup::print_line;
-use crate::cli::setup::rebuild::{Answer, Backups, OldCluster, Peer};
+use crate::cli::setup::{confirm, print_line};
 use crate::config::S3Options;
 use crate::ops::backup::catalog::Range;
 
 /// Prints the figures by which machines can be compared.
-pub(super) fn print_data(cluster_id: Option<u64>, state: &NewestState, cluster: &OldCluster) {
-    let store = &state.store;
-    let last = store.applied();
+pub(in crate::cli::setup) fn print_data(data: &Trace, cluster: &OldCluster) {
     print_line(&format!(
         "  Cluster     {}\n  Revision    {}\n  Keys        {}\n  Last entry  {} of term {}",
-        cluster_id.map_or("unknown".to_owned(), |id| format!("{id:x}")),
-        store.revision(),
-        store.sizes().keys,
-        last.index,
-        last.term
+        data.cluster_id.map_or("unknown".to_owned(), |id| format!("{id:x}")),
+        data.revision,
+        data.keys,
+        data.last.index,
+        data.last.term
     ));
     for peer in cluster.peers.iter().filter(|peer| !peer.is_own) {
         let answer = match peer.answer {
             Answer::None => "does not respond".to_owned(),
             Answer::Unknown => "is running, but does not report what data it has".to_owned(),
-            Answer::Damaged { revision } => {
+            Answer::Damaged { revision, .. } => {
                 format!("has damaged files, readable up to revision {revision}")
             }
             Answer::Member { revision, .. } => format!("is running, at revision {revision}"),
@@ -40,45 +39,25 @@ pub(super) fn print_data(cluster_id: Option<u64>, state: &NewestState, cluster: 
     }
 }
 
-pub(super) fn print_losses(dir: &DataDir, state: &NewestState, cluster: &OldCluster) {
-    if let Some(loss) = &state.loss {
-        print_line(&format!("Warning: {loss}."));
-    } else if dir.identity().is_some()
-        && cluster.is_majority(|peer| peer.is_own || peer.is_running())
-    {
-        print_line(
-            "Warning: this data is intact, and the cluster would have a quorum if this member were running. \
-             Try starting it first, which loses nothing.",
-        );
-    }
-    if cluster.peers.iter().any(|peer| !peer.is_own) {
-        print_line(
-            "Any writes that had not reached this machine will be lost. If several machines are left, run \
-             kvd recover --check on each, and use the one whose last entry has the highest term, and then the \
-             highest number.",
-        );
-        print_line(
-            "If a majority of the old members comes back, there will be two clusters that both accept writes.",
-        );
-    }
-    print_line("The history for kvctl undo starts again.");
-}
-
-pub(super) fn print_newer_data(
+/// `data` is what the new cluster would get.
+pub(in crate::cli::setup) fn print_newer_data(
     arguments: &Arguments,
-    cluster_id: Option<u64>,
-    state: &NewestState,
+    data: &Trace,
     cluster: &OldCluster,
     backups: &[Backups],
 ) {
-    let own_revision = state.store.revision();
-    let own_index = state.store.applied().index;
+    let cluster_id = data.cluster_id;
+    let own_revision = data.revision;
+    // Only the logs of a recovery are sure to belong to one cluster.
+    let is_newer = |revision: i64, extent: Option<Extent>| match extent {
+        Some(extent) if arguments.backup.is_none() => extent.rank() > data.extent().rank(),
+        _ => revision > own_revision,
+    };
     for Peer { name, answer, .. } in cluster.peers.iter().filter(|peer| !peer.is_own) {
-        let has_longer_log =
-            matches!(*answer, Answer::Member { last_index, .. } if last_index > own_index);
         match *answer {
-            Answer::Member { revision, .. } | Answer::Damaged { revision }
-                if has_longer_log || revision > own_revision =>
+            Answer::Member { .. } if cluster.is_up() => {}
+            Answer::Member { revision, extent, .. } | Answer::Damaged { revision, extent }
+                if is_newer(revision, extent) =>
             {
                 print_line(&format!(
                     "Warning: {name} has newer data (revision {revision}). Run kvd recover --check there \
@@ -96,7 +75,7 @@ pub(super) fn print_newer_data(
     // A deposed leader may have a higher revision, from entries that were never committed.
     let has_later_term = |range: &Range| {
         Some(range.cluster_id()) == cluster_id
-            && range.end.is_some_and(|(_, last)| last.term > state.store.applied().term)
+            && range.end.is_some_and(|(_, last)| last.term > data.last.term)
     };
     let is_newer = |range: &&Range| range.revision > own_revision || has_later_term(range);
     for Backups { location, s3, catalog, .. } in backups {
@@ -120,6 +99,13 @@ pub(super) fn print_newer_data(
             restore_options(arguments, s3)
         ));
     }
+}
+
+/// Fails unless the user agrees. Returns false if there is no terminal to ask.
+pub(in crate::cli::setup) fn ask(question: &str) -> anyhow::Result<bool> {
+    let answer = confirm(question);
+    anyhow::ensure!(answer != Some(false), "nothing was changed");
+    Ok(answer.is_some())
 }
 
 /// Returns the options that make `kvd restore` read the same backups and replace the same member, each

@@ -1,9 +1,7 @@
 //! `kvd recover`: turns the data of this machine's member into a new cluster, after the old one has lost its
 //! quorum for good. The member keeps running until the user has agreed. [`super::rebuild`] does the rest.
 
-mod report;
-
-use anyhow::{Context as _, bail, ensure};
+use anyhow::{Context as _, ensure};
 use etcd_data::{check_free_space, needed_bytes};
 use store::datadir::{DataDir, Reason};
 use store::mvcc::Member;
@@ -11,8 +9,8 @@ use store::offline::NewestState;
 
 use super::arguments::Arguments;
 use super::machine::Machine;
-use super::rebuild::{self, Backups, Installation, OldCluster, Plan, Trace, backup_places};
-use super::{confirm, print_line, quoted};
+use super::rebuild::{self, Backups, Installation, OldCluster, Plan, Trace, backup_places, report};
+use super::{print_line, quoted};
 use crate::process::peer_search;
 
 pub(super) fn run(arguments: &Arguments, machine: &Machine) -> anyhow::Result<()> {
@@ -32,7 +30,7 @@ pub(super) fn run(arguments: &Arguments, machine: &Machine) -> anyhow::Result<()
     let members = members_to_ask(&dir, &preview);
     let revision = preview.store.revision();
     let cluster = OldCluster::ask_until_settled(&installation.config, &trace, &members)?;
-    report::print_data(trace.cluster_id, &preview, &cluster);
+    report::print_data(&trace, &cluster);
     cluster.check_is_down()?;
     check_successor(arguments, &cluster, revision)?;
 
@@ -40,9 +38,9 @@ pub(super) fn run(arguments: &Arguments, machine: &Machine) -> anyhow::Result<()
     let backups = Backups::open_all(&backup_places(&installation, Some(&trace)));
     let mut plan = Plan::new(arguments, &installation, trace.clone(), None, &backups)?;
     plan.stay_above(cluster.highest_revision());
-    report::print_losses(&dir, &preview, &cluster);
+    print_losses(&dir, &preview, &cluster);
     plan.print_certificates();
-    report::print_newer_data(arguments, trace.cluster_id, &preview, &cluster, &backups);
+    report::print_newer_data(arguments, &trace, &cluster, &backups);
 
     installation.check_files(arguments)?;
     let sizes = preview.store.sizes();
@@ -53,7 +51,10 @@ pub(super) fn run(arguments: &Arguments, machine: &Machine) -> anyhow::Result<()
     }
     installation.check_can_replace()?;
     if !arguments.assumes_yes {
-        ask()?;
+        ensure!(
+            report::ask("Create a new cluster from this machine's data?")?,
+            "there is no terminal to ask for confirmation, so nothing was changed; add --yes to go ahead"
+        );
         // The other machines may have come back while the user was thinking.
         let again = OldCluster::ask_until_settled(&installation.config, &trace, &members)?;
         again.check_is_down()?;
@@ -112,8 +113,19 @@ fn check_log_disk(arguments: &Arguments, dir: &DataDir) -> anyhow::Result<()> {
 fn read_state(dir: &DataDir) -> anyhow::Result<NewestState> {
     let state = NewestState::read(dir)?.filter(|state| state.store.has_members());
     state.with_context(|| {
+        let old_copy = Reason::Repair.old_folder(dir.path());
+        let last_resort = match old_copy.exists() {
+            true => format!(
+                ". The files from before its repair are in {}; to use those, stop kvd, move {} aside, give \
+                 them that name, and repeat this command",
+                quoted(&old_copy),
+                quoted(&dir.member())
+            ),
+            false => String::new(),
+        };
         format!(
-            "{} has no readable data; recover on another machine, or start from a backup with kvd restore",
+            "{} has no readable data; recover on another machine, or start from a backup with kvd \
+             restore{last_resort}",
             quoted(dir.path())
         )
     })
@@ -142,14 +154,27 @@ fn check_successor(
     Ok(())
 }
 
-fn ask() -> anyhow::Result<()> {
-    match confirm("Create a new cluster from this machine's data?") {
-        Some(true) => Ok(()),
-        Some(false) => bail!("nothing was changed"),
-        None => {
-            bail!(
-                "there is no terminal to ask for confirmation, so nothing was changed; add --yes to go ahead"
-            )
-        }
+fn print_losses(dir: &DataDir, state: &NewestState, cluster: &OldCluster) {
+    if let Some(loss) = &state.loss {
+        print_line(&format!("Warning: {loss}."));
+    } else if state.is_intact
+        && dir.identity().is_some()
+        && cluster.is_majority(|peer| peer.is_own || peer.is_running())
+    {
+        print_line(
+            "Warning: this data is intact, and the cluster would have a quorum if this member were running. \
+             Try starting it first, which loses nothing.",
+        );
     }
+    if cluster.peers.iter().any(|peer| !peer.is_own) {
+        print_line(
+            "Any writes that had not reached this machine will be lost. If a machine that does not \
+             respond still boots, run kvd recover --check there: within one cluster, the best data is that whose \
+             last entry has the highest term, and then the highest number.",
+        );
+        print_line(
+            "If a majority of the old members comes back, there will be two clusters that both accept writes.",
+        );
+    }
+    print_line("The history for kvctl undo starts again.");
 }
