@@ -7,6 +7,7 @@
 
 use std::fs::{self, File, OpenOptions};
 use std::io::{self, IoSliceMut};
+use std::os::fd::AsRawFd as _;
 use std::os::unix::fs::{DirBuilderExt, FileExt, MetadataExt, OpenOptionsExt};
 use std::path::Path;
 use std::sync::Arc;
@@ -181,7 +182,7 @@ impl DiskFile for RealFile {
     }
 
     fn read_at(&self, buffer: &mut [u8], offset: u64) -> io::Result<usize> {
-        self.file.read_at(buffer, offset)
+        read_at(&self.file, buffer, offset)
     }
 
     /// File systems that cannot tell, such as tmpfs, return an error.
@@ -222,6 +223,34 @@ impl DiskFile for RealFile {
     fn sync(&self) -> io::Result<()> {
         self.file.sync_data()
     }
+}
+
+/// Reads as [`FileExt::read_at`] does. The page cache may fail many blocks because one of them is bad, so after
+/// such an error, the first block is read from the disk itself.
+pub(crate) fn read_at(file: &File, buffer: &mut [u8], offset: u64) -> io::Result<usize> {
+    match file.read_at(buffer, offset) {
+        Err(error) if crate::error::is_media_error(&error) => {
+            read_block(file, buffer, offset).or(Err(error))
+        }
+        read => read,
+    }
+}
+
+/// Reads up to the end of a block, bypassing the page cache.
+fn read_block(file: &File, buffer: &mut [u8], offset: u64) -> io::Result<usize> {
+    const BLOCK_BYTES: usize = 4096;
+    #[repr(align(4096))]
+    struct Block([u8; BLOCK_BYTES]);
+
+    let flags = rustix::fs::OFlags::DIRECT.bits().cast_signed();
+    let path = format!("/proc/self/fd/{}", file.as_raw_fd());
+    let direct = OpenOptions::new().read(true).custom_flags(flags).open(path)?;
+
+    let skipped = offset % BLOCK_BYTES as u64;
+    let mut block = Block([0; BLOCK_BYTES]);
+    let length = direct.read_at(&mut block.0, offset - skipped)?;
+    let mut wanted = block.0.get(skipped as usize..length).unwrap_or_default();
+    io::Read::read(&mut wanted, buffer)
 }
 
 /// Returns the disk space allocated for the files of a directory, in bytes. Files that disappear

@@ -5,11 +5,10 @@ use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs::File;
 use std::io;
-use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex};
 
-use crate::disk::{Disk, DiskFile};
+use crate::disk::{Disk, DiskFile, read_at};
 use base::panics::lock;
 
 const PAGE_BYTES: usize = 4096;
@@ -110,7 +109,7 @@ impl OverlayFile {
         let mut done = 0;
         while let Some(real_file) = self.real_file.as_ref().filter(|_| done < PAGE_BYTES) {
             let offset = number * PAGE_BYTES as u64 + done as u64;
-            match real_file.read_at(&mut page[done..], offset)? {
+            match read_at(real_file, &mut page[done..], offset)? {
                 0 => break,
                 count => done += count,
             }

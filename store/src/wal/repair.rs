@@ -59,7 +59,8 @@ impl Repair<'_> {
         if cut_bytes > 0 {
             tracing::warn!(
                 path = %segment.path.display(), offset = file_offset(stream_end.offset), cut_bytes,
-                "truncated an unfinished write at the end of the log; it was not acknowledged"
+                "truncated an unfinished write at the end of the log; it was not acknowledged, unless the \
+                 disk has lost synced writes"
             );
         }
         Ok(RepairedEnd { tail, cut_bytes })
@@ -82,7 +83,7 @@ fn check_for_damage(
     }
     match stream_end.stop {
         StreamEndReason::Bad => {
-            let what = "a sector is corrupt, and not by an interrupted write";
+            let what = "a sector is corrupt";
             Err(damaged(&segment.path, at, what))
         }
         StreamEndReason::Partial if stream_end.readable_end > stream_end.offset => {

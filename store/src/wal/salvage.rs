@@ -23,8 +23,8 @@ use super::sector::{SECTOR, SectorState, file_offset, sector_of};
 use super::segment::{Fill, Header, Segment, name, parse_name, prepare};
 use super::{Wal, WalOptions, damaged};
 
-/// Bytes read at a time. Small, because one unreadable sector fails the whole read.
-const CHUNK: usize = 4096;
+/// Bytes read at a time. One unreadable sector fails the whole read.
+const CHUNK: usize = SECTOR;
 /// Bytes appended to the new log before the next wait for a flush.
 const UNWRITTEN_BYTES_MAX: usize = 4 << 20;
 
