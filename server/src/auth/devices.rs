@@ -15,6 +15,9 @@ use crate::rpc::{Access, Rpc};
 pub const RECORD_PREFIX: &str = "device/";
 pub const ISSUANCE_PREFIX: &str = "device-issuance/";
 
+/// Follows the list of valid certificates whenever the last writes may be lost.
+pub const CHECK_REVOCATIONS: &str = "A last-minute revocation may be missing, so check the list, and run kvctl cert revoke NAME again if necessary";
+
 /// The pages that every device may request. A path that ends with a slash stands for all below it. The gateway
 /// checks the RPC that it calls.
 const PAGES: [&str; 9] = [

@@ -120,6 +120,16 @@ impl History {
         self.queue.skip_to(revision);
     }
 
+    /// Records that a repair raises the revision without changing any key, so that queries can cross the jump.
+    /// The recorder must have ended.
+    pub fn record_jump(&self, from: i64, to: i64) -> std::io::Result<()> {
+        let mut span = OpenSegment::new(Position::after(from));
+        span.summary.end = Position::after(to);
+        self.folder.save(span)?;
+        self.folder.sync_from(Position::after(from));
+        Ok(())
+    }
+
     /// Called when the store may have other purges.
     pub fn purge_soon(&self) {
         self.queue.purge();

@@ -299,7 +299,7 @@ fn open_log(
     Ok((wal, recovered))
 }
 
-fn history(config: &Config, data_dir: &DataDir, store: &Store) -> History {
+pub(super) fn history(config: &Config, data_dir: &DataDir, store: &Store) -> History {
     // Its events share their memory with the rows that wait for a checkpoint.
     let queue_bytes_max = 2 * config.memory.recent_bytes_max;
     History::new(

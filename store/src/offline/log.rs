@@ -7,7 +7,7 @@ use std::sync::Arc;
 use crate::datadir::DataDir;
 use crate::engine::MemoryEngine;
 use crate::entry::Entry;
-use crate::mvcc::{Store, StoreOptions};
+use crate::mvcc::{RevisionEvents, Store, StoreOptions};
 use crate::snapshot::{Checksum, Snapshot};
 use crate::wal::{Recovered, Wal, WalOptions};
 use crate::{Fatal, LogId, boot};
@@ -82,7 +82,7 @@ impl Log {
     /// Applies the entries that follow the last one of the store, up to index `upto`.
     pub fn replay(&self, store: &Store, upto: u64) -> Result<(), Fatal> {
         self.read(store.applied().index + 1, upto, |id, payload| {
-            apply(store, id, payload).map(ControlFlow::Continue)
+            apply(store, id, payload, &mut |_, _| {}).map(ControlFlow::Continue)
         })
     }
 
@@ -92,9 +92,18 @@ impl Log {
     }
 }
 
-pub(super) fn apply(store: &Store, id: LogId, payload: &[u8]) -> Result<(), Fatal> {
+/// Takes each entry and its events as soon as it is applied, before a compaction can remove what it has replaced.
+pub type Observer<'a> = &'a mut dyn FnMut(Entry, Option<&Arc<RevisionEvents>>);
+
+pub(super) fn apply(
+    store: &Store,
+    id: LogId,
+    payload: &[u8],
+    observe: Observer<'_>,
+) -> Result<(), Fatal> {
     let entry = Entry::decode(payload).map_err(|what| undecodable_entry(id, &what))?;
-    store.apply(id, entry.input())?;
+    let applied = store.apply(id, entry.input())?;
+    observe(entry, applied.events.as_ref());
     compact_and_checkpoint(store)
 }
 

@@ -7,5 +7,5 @@ mod overlay;
 pub mod repair;
 pub mod salvage;
 
-pub use log::{Log, from_snapshot, read_all_rows, state, undecodable_entry};
+pub use log::{Log, Observer, from_snapshot, read_all_rows, state, undecodable_entry};
 pub use newest::NewestState;

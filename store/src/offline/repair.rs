@@ -3,6 +3,7 @@
 //!
 //! The old log is kept. After an interruption at any point, the repair can be repeated.
 
+use std::collections::BTreeMap;
 use std::io::ErrorKind;
 use std::ops::ControlFlow;
 use std::path::{Path, PathBuf};
@@ -43,6 +44,8 @@ pub struct DamagedLog {
     pub report: SalvageReport,
     /// The largest membership that may be in force, if any is readable.
     pub members: Option<Membership>,
+    /// Records to keep although their entries are dropped; an empty value removes one. The caller adds them.
+    pub later_records: BTreeMap<String, Bytes>,
 }
 
 impl DamagedLog {
@@ -53,7 +56,7 @@ impl DamagedLog {
         let mut visit = |record: ReadableRecord<'_>| memberships.add_record(record);
         let report = salvage::read_log(dir, base.store.applied(), &mut visit)?;
         let members = memberships.largest(report.committed.index);
-        Ok(Self { identity, base, report, members })
+        Ok(Self { identity, base, report, members, later_records: BTreeMap::new() })
     }
 
     /// Returns the size of the part of the log that a rewrite would drop, if that can be told.
@@ -74,7 +77,7 @@ impl DamagedLog {
         wal_dir: Option<&Path>,
         report_step: ReportStep<'_>,
     ) -> Result<bool, RepairError> {
-        let Self { identity, base, report, .. } = self;
+        let Self { identity, base, report, later_records, .. } = self;
         let applied = base.store.applied();
         let log_id = match base.store.log_id_of(identity.member_id) {
             0 => report.id.unwrap_or(identity.member_id),
@@ -90,7 +93,7 @@ impl DamagedLog {
 
         let is_lossless = report.damage.is_none();
         if !is_lossless {
-            bump_revision(dir, &base.store, &new, report_step)?;
+            bump_revision(dir, &base.store, &new, later_records, report_step)?;
         } else if base.is_engine && applied.index > 0 {
             // The new log begins after this state. Existing snapshot files may end before it, so a new
             // one is written.
@@ -140,6 +143,7 @@ fn bump_revision(
     dir: &DataDir,
     store: &Arc<Store>,
     new: &RewrittenLog,
+    later_records: BTreeMap<String, Bytes>,
     report_step: ReportStep<'_>,
 ) -> Result<(), Fatal> {
     if let Some(log) = Log::at(&new.path)? {
@@ -149,7 +153,7 @@ fn bump_revision(
     boot::mark_for_rebuild(&StatePaths::of(dir))?;
     let revision = store.revision().saturating_add_unsigned(RESTORE_REVISION_BUMP);
     let source = store.snapshot_source();
-    let cut = WithCutTimeline { source: &source, revision: store.revision() };
+    let cut = WithCutTimeline { source: &source, revision: store.revision(), later_records };
     save_state(dir, &WithBumpedRevision::new(&cut, revision), store.applied(), report_step)?;
     report_step(&format!(
         "revisions are increased by {RESTORE_REVISION_BUMP}, so that clients notice the loss and read \
@@ -163,6 +167,7 @@ fn bump_revision(
 struct WithCutTimeline<'a> {
     source: &'a dyn Source,
     revision: i64,
+    later_records: BTreeMap<String, Bytes>,
 }
 
 impl Source for WithCutTimeline<'_> {
@@ -172,6 +177,13 @@ impl Source for WithCutTimeline<'_> {
             && let Some(timeline) = records.remove(TIMELINE_RECORD.as_bytes())
         {
             records.insert(format!("{CUT_TIMELINE_PREFIX}{}", self.revision).into(), timeline);
+        }
+        for (key, value) in &self.later_records {
+            let records = state.tables.entry(RECORDS.into()).or_default();
+            match value.is_empty() {
+                true => records.remove(key.as_bytes()),
+                false => records.insert(key.clone().into(), value.clone()),
+            };
         }
         state
     }

@@ -38,6 +38,13 @@ impl BaseState {
     }
 }
 
+/// Returns the state of the last checkpoint, if that is intact and readable entries follow it.
+pub fn continued_checkpoint(dir: &DataDir) -> Option<Arc<Store>> {
+    let store = open_engine(dir, false).ok()?.or_else(|| log::empty_state().ok())?;
+    let report = read_log(dir, store.applied(), &mut |_| {}).ok()?;
+    (report.last.index > store.applied().index).then_some(store)
+}
+
 /// Opens the engine, and verifies its rows unless they are known to be intact.
 fn open_engine(dir: &DataDir, are_rows_intact: bool) -> Result<Option<Arc<Store>>, Fatal> {
     let engine = boot::open_engine_read_only(&dir.db(), StoreOptions::default())?;
@@ -67,6 +74,15 @@ pub fn read_log(
 /// Applies the readable entries that follow the last one of the store, committed or not. Returns a
 /// description of the damage if later entries are lost.
 pub fn replay_readable(dir: &DataDir, store: &Store) -> Result<Option<String>, Fatal> {
+    replay_observed(dir, store, &mut |_, _| {})
+}
+
+/// As [`replay_readable`], for a caller that needs the changes.
+pub fn replay_observed(
+    dir: &DataDir,
+    store: &Store,
+    observe: log::Observer<'_>,
+) -> Result<Option<String>, Fatal> {
     let base = store.applied();
     // A later leader may have replaced an entry, so the first pass only finds the truncations.
     let mut truncations = Vec::new();
@@ -83,7 +99,7 @@ pub fn replay_readable(dir: &DataDir, store: &Store) -> Result<Option<String>, F
         }
         ReadableRecord::Entry(id, payload) => {
             if applied.is_ok() && later_truncations.iter().all(|last| id.index <= *last) {
-                applied = log::apply(store, id, payload);
+                applied = log::apply(store, id, payload, observe);
             }
         }
     };

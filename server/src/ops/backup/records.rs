@@ -52,7 +52,7 @@ impl Report {
     }
 }
 
-pub(super) fn timeline(store: &Store) -> Record<Timeline> {
+pub fn timeline(store: &Store) -> Record<Timeline> {
     Record::read(store, TIMELINE_RECORD.to_owned())
 }
 

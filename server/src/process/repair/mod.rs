@@ -10,6 +10,8 @@
 //! - The damaged files stay in place until their successors are complete, so a repair that is interrupted
 //!   begins again. The files of the last repair are kept.
 
+mod history;
+mod remains;
 mod replacement;
 mod single;
 

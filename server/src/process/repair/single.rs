@@ -2,39 +2,41 @@
 
 use std::io;
 use std::os::unix::fs::symlink;
-use std::sync::mpsc;
-use std::time::Duration;
 
-use base::text;
+use base::text::{self, Zone};
 use store::offline::repair::DamagedLog;
 use store::offline::salvage;
 use store::snapshot::RESTORE_REVISION_BUMP;
 
 use super::Patient;
-use crate::config::{BackupConfig, Location};
+use super::remains::Remains;
+use crate::auth::devices::CHECK_REVOCATIONS;
+use crate::config::Location;
 use crate::limits::DROPPED_LOG_BYTES_MAX;
-use crate::ops::backup::catalog::{Catalog, Range};
-use crate::ops::backup::listing::Listing;
-use crate::ops::backup::targets::{Bucket, Directory, Target};
-use crate::replica::records::now;
-
-/// After a power cut, the NAS may still be down, and the repair must not wait for it.
-const BACKUP_TIMEOUT: Duration = Duration::from_secs(10);
+use crate::ops::backup::catalog::Range;
 
 /// A number follows this in the names of old logs in the folder `member`.
 const OLD_LOG_PREFIX: &str = "wal.damaged-";
 
 impl Patient<'_> {
-    pub(super) fn drop_end_of_log(self, log: DamagedLog) -> anyhow::Result<()> {
-        let outcome = match log.lost_bytes(&self.dir) {
-            Some(0) => format!(
-                "the WAL was rewritten without the damaged part, and all {} entries are kept",
-                log.report.last.index
-            ),
-            Some(bytes) if bytes <= DROPPED_LOG_BYTES_MAX => self.describe_loss(&log, bytes),
+    pub(super) fn drop_end_of_log(self, mut log: DamagedLog) -> anyhow::Result<()> {
+        let lost_bytes = match log.lost_bytes(&self.dir) {
+            Some(bytes) if bytes <= DROPPED_LOG_BYTES_MAX => bytes,
             too_much => return Err(self.refuse(&log, too_much)),
         };
-        // First, so that no crash can leave a loss unreported.
+        self.keep_history(&log)?;
+
+        let outcome = if lost_bytes == 0 {
+            format!(
+                "the WAL was rewritten without the damaged part, and all {} entries are kept",
+                log.report.last.index
+            )
+        } else {
+            let remains = self.find_remains(&log);
+            log.later_records.clone_from(&remains.certificates);
+            self.describe_loss(&log, lost_bytes, &remains)
+        };
+        // Before the log is touched, so that no crash can leave a loss unreported.
         self.repairs.record_attempt(&self.damage, &outcome);
 
         self.remove_old_logs()?;
@@ -50,25 +52,39 @@ impl Patient<'_> {
         Ok(self.dir.remove_old_log(&link(2))?)
     }
 
-    fn describe_loss(&self, log: &DamagedLog, bytes: u64) -> String {
-        let newest = self.newest_backup(log.identity.cluster_id);
-        let has_more =
-            |range: &Range| range.end.is_some_and(|(_, it)| it.index > log.report.last.index);
-        let backups = match newest.filter(|(_, range)| has_more(range)) {
-            Some((location, range)) => format!(
-                ". The backups reach further, to revision {0}; to go back there, which discards all later \
+    /// The state in `log` has all entries that are kept.
+    fn describe_loss(&self, log: &DamagedLog, bytes: u64, remains: &Remains<'_>) -> String {
+        let revision = log.base.store.revision();
+        let time = remains
+            .last_kept_ms
+            .map(|time_ms| format!(" ({})", text::format_time(time_ms, Zone::Utc)));
+        let mut sentences = vec![
+            format!(
+                "the last {} of the WAL were dropped, so any writes after revision {revision}{} are lost",
+                text::humanize_bytes(bytes),
+                time.unwrap_or_default()
+            ),
+            format!("Revisions continue {RESTORE_REVISION_BUMP} later, so that clients notice"),
+        ];
+
+        let certificates = remains.valid_certificates(&log.base.store);
+        if !certificates.is_empty() {
+            sentences.push(format!(
+                "These certificates remain valid: {}. {CHECK_REVOCATIONS}",
+                certificates.join(", ")
+            ));
+        }
+        if let Some((location, range)) = &remains.newest_backup
+            && range.revision > revision
+        {
+            sentences.push(format!(
+                "The backups reach further, to revision {0}; to go back there, which discards all later \
                  writes, run {1} --revision {0}",
                 range.revision,
-                self.restore_command(location, &range)
-            ),
-            None => String::new(),
-        };
-        format!(
-            "the last {} of the WAL were dropped, so any writes after entry {} are lost. Revisions \
-             continue {RESTORE_REVISION_BUMP} later, so that clients notice{backups}",
-            text::humanize_bytes(bytes),
-            log.report.last.index
-        )
+                self.restore_command(location, range)
+            ));
+        }
+        sentences.join(". ")
     }
 
     fn remove_old_logs(&self) -> anyhow::Result<()> {
@@ -89,7 +105,7 @@ impl Patient<'_> {
         let _ = salvage::replay_readable(&self.dir, &log.base.store);
         let readable = log.base.store.revision();
 
-        let remedy = match self.newest_backup(log.identity.cluster_id) {
+        let remedy = match self.find_remains(log).newest_backup {
             Some((location, range)) if range.revision > readable => format!(
                 "The backups reach revision {}, so restore them:\n  {}",
                 range.revision,
@@ -111,25 +127,4 @@ impl Patient<'_> {
         let location = text::shell_word(location.to_string());
         format!("kvd restore {location} --cluster {:x}{}", range.cluster_id(), self.dir_option())
     }
-
-    /// Returns this member's backup target, and the newest range of the cluster there.
-    fn newest_backup(&self, cluster_id: u64) -> Option<(&Location, Range)> {
-        let backup = self.config.backup.as_ref()?;
-        let (sender, result) = mpsc::channel();
-        let settings = backup.clone();
-        // Nobody listens after the timeout.
-        std::thread::spawn(move || drop(sender.send(read_catalog(&settings))));
-        let catalog = result.recv_timeout(BACKUP_TIMEOUT).ok()?.ok()?;
-
-        let own = catalog.ranges.into_iter().filter(|range| range.cluster_id() == cluster_id);
-        Some((&backup.location, own.max_by_key(|range| range.revision)?))
-    }
-}
-
-fn read_catalog(backup: &BackupConfig) -> anyhow::Result<Catalog> {
-    let target: Box<dyn Target> = match &backup.location {
-        Location::Directory(path) => Box::new(Directory::new(path.clone())),
-        Location::S3 { bucket, prefix } => Box::new(Bucket::new(bucket, prefix, &backup.s3)?),
-    };
-    Ok(Catalog::new(&Listing::read(&*target, None)?, now()))
 }

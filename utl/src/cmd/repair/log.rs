@@ -37,6 +37,11 @@ pub(super) fn replace_log(
     let members = log.members.as_ref().ok_or_else(unrecoverable)?;
     require_single_member(dir, identity, &log.base.store, members)?;
     confirm_loss(dir, &log.report, yes)?;
+    if log.report.damage.is_some() && store::datadir::pki_folder(dir.path()).exists() {
+        report_step(
+            "the lost entries may have revoked a certificate; check kvctl cert list after the start",
+        );
+    }
 
     log.rewrite(dir, None, &report_step).map_err(|error| match error {
         RepairError::Files(fatal) => failed(fatal),

@@ -10,7 +10,9 @@ use bytes::Bytes;
 use store::LogId;
 
 use super::trace::{self, Trace};
-use crate::auth::devices::{DeviceRecord, ISSUANCE_PREFIX, Issuance, RECORD_PREFIX};
+use crate::auth::devices::{
+    CHECK_REVOCATIONS, DeviceRecord, ISSUANCE_PREFIX, Issuance, RECORD_PREFIX,
+};
 use crate::net::tls::device::Fingerprint;
 use crate::replica::records::now;
 use crate::rpc::DeviceAccess;
@@ -127,8 +129,7 @@ impl Certificates {
                 false => ", provided that this machine's CA issued them",
             };
             paragraphs.push(format!(
-                "These certificates remain valid{condition}: {}. A last-minute revocation may be missing, \
-                 so check the list, and run kvctl cert revoke NAME again if necessary.",
+                "These certificates remain valid{condition}: {}. {CHECK_REVOCATIONS}.",
                 names.join(", ")
             ));
         }
