@@ -11,13 +11,12 @@ use super::arguments::Arguments;
 use super::machine::Machine;
 use super::member_settings::{self, set};
 use super::own_data::OwnData;
-use super::rebuild::{Trace, revoked_in};
+use super::rebuild::{Trace, issued_in, revoked_in};
 use super::{TWO_MEMBERS, instructions, old_member, print_line, quoted};
 use crate::config::settings::Settings;
 use crate::config::{Error, options, value};
 use crate::http::client_runtime::runtime;
 use crate::limits;
-use crate::net::tls::device::Fingerprint;
 use crate::net::tls::joining::HandshakeError;
 use crate::net::tls::pki;
 use crate::ops::join::address::{self, Address};
@@ -49,7 +48,9 @@ pub(super) fn run(
     let mut request = JoinRequest { data, wants_standby, ..JoinRequest::new(&token, &config) };
     if machine.data == OwnData::Damaged {
         old_member::ask_about_unknown_data(arguments, machine)?;
-        request.revoked = old_revocations(machine);
+    }
+    if machine.data.exists() {
+        add_revocations(machine, &mut request);
     }
     let admission =
         runtime.block_on(request_admission(arguments, machine, member, &token, &mut request))?;
@@ -78,8 +79,13 @@ pub(super) fn run(
     ))
 }
 
-fn old_revocations(machine: &Machine) -> Vec<Fingerprint> {
-    Trace::of_directory(&machine.data_dir).as_ref().map(revoked_in).unwrap_or_default()
+/// The cluster may lack revocations that this machine's old data has.
+fn add_revocations(machine: &Machine, request: &mut JoinRequest) {
+    let Some(old) = Trace::of_directory(&machine.data_dir) else { return };
+    request.revoked = revoked_in(&old);
+    request.issued = issued_in(&old);
+    request.ancestry =
+        old.predecessors().iter().map(|it| it.cluster_id).chain(old.cluster_id).collect();
 }
 
 fn voter_outcome(admission: &Admission) -> String {
@@ -296,7 +302,6 @@ async fn request_admission(
                     .take()
                     .context("the cluster objects to data that was not offered")?;
                 old_member::ask_to_set_aside(arguments, machine, old)?;
-                request.revoked = old_revocations(machine);
                 waiting.since = None;
             }
             Err(HandshakeError::OtherAuthority) => bail!(

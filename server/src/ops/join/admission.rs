@@ -15,7 +15,7 @@ use super::messages::{self, Admission, JoinRequest, JoinResponse};
 use super::token::Token;
 use super::tokens::{self, StoredToken, TokenUse};
 use super::{membership, standby};
-use crate::auth::devices::{self, DeviceRecord};
+use crate::auth::devices::{self, DeviceRecord, Issuance};
 use crate::config::build::QUOTA_BYTES_DEFAULT;
 use crate::config::{Config, Url};
 use crate::consensus::Unavailable;
@@ -29,6 +29,7 @@ use crate::raft::proposals::requests::{Admin, AdminError};
 use crate::raft::{Change, ChangeError, Identity};
 use crate::replica::Replica;
 use crate::replica::records::{Record, now};
+use crate::storage::lineage::Lineage;
 use crate::storage::standbys;
 
 const NEW_TOKEN: &str =
@@ -210,7 +211,7 @@ impl Admitter {
             return Err(JoinResponse::OtherData.into());
         }
 
-        revoke(replica, &request.revoked).await?;
+        revoke(replica, self.identity.cluster_id, request).await?;
         let id = use_token(replica, &mut token, request, earlier).await?;
         standby::record(replica, id, is_standby).await?;
         let mut settings = match token.record.replaces {
@@ -367,12 +368,33 @@ fn check_distinct(member: &Member, request: &JoinRequest) -> Result<(), NotAdmit
     )))
 }
 
-/// Revokes those of these certificates that the cluster still accepts.
-async fn revoke(replica: &Replica, fingerprints: &[Fingerprint]) -> Result<(), NotAdmitted> {
+/// Revokes the certificates that the cluster still accepts, and that the machine's old data has revoked or
+/// replaced with later ones.
+async fn revoke(
+    replica: &Replica,
+    cluster_id: u64,
+    request: &JoinRequest,
+) -> Result<(), NotAdmitted> {
+    let predecessors = Lineage::read(&replica.store()).unwrap_or_default().predecessors;
+    let mut ancestry = predecessors.iter().map(|it| it.cluster_id).chain([cluster_id]);
+    let is_related = ancestry.any(|id| request.ancestry.contains(&id));
+    let was_reissued = |name: &str, certificate: Fingerprint| {
+        let key = format!("{}{name}", devices::ISSUANCE_PREFIX);
+        let ours = Record::<Issuance>::read(&replica.store(), key).value;
+        // A certificate without a record of its issuance is from before kvd 1.2.
+        let is_older =
+            |theirs: &i64| ours.is_none_or(|it| it.certificate == certificate && it.time < *theirs);
+        is_related && request.issued.get(name).is_some_and(is_older)
+    };
+
     for (name, _) in replica.store().records(devices::RECORD_PREFIX) {
         let key = format!("{}{name}", devices::RECORD_PREFIX);
         let stored: Record<DeviceRecord> = Record::read(&replica.store(), key);
-        let is_meant = |it: &DeviceRecord| !it.is_revoked && fingerprints.contains(&it.fingerprint);
+        let is_meant = |it: &DeviceRecord| {
+            !it.is_revoked
+                && (request.revoked.contains(&it.fingerprint)
+                    || was_reissued(&name, it.fingerprint))
+        };
         let Some(record) = stored.value.clone().filter(is_meant) else { continue };
 
         if !stored.swap(replica, Some(&DeviceRecord { is_revoked: true, ..record })).await? {

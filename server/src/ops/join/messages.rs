@@ -32,10 +32,17 @@ pub struct JoinRequest {
     /// `--standby` in the machine's settings. It is out of date if the member was promoted by hand.
     #[serde(default)]
     pub was_standby: bool,
-    /// The certificates that are revoked in the data of another cluster that the machine gives up. A
-    /// cluster that was recovered from a lagging member may not know of them.
+    /// The certificates that are revoked in the data that the machine gives up. A cluster
+    /// that was recovered from a lagging member may not know of them.
     #[serde(default)]
     pub revoked: Vec<Fingerprint>,
+    /// When each name's certificate was issued in that data. A name is reissued only after a revocation,
+    /// which leaves no other trace.
+    #[serde(default)]
+    pub issued: BTreeMap<String, i64>,
+    /// The cluster of that data, and those that it was rebuilt from. Names mean nothing in an unrelated one.
+    #[serde(default)]
+    pub ancestry: Vec<u64>,
 }
 
 impl JoinRequest {
@@ -51,6 +58,8 @@ impl JoinRequest {
             wants_standby: (!config.join.is_standby).then_some(false),
             was_standby: config.join.is_standby,
             revoked: Vec::new(),
+            issued: BTreeMap::new(),
+            ancestry: Vec::new(),
         }
     }
 }

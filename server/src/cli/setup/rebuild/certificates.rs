@@ -150,6 +150,11 @@ pub(in crate::cli::setup) fn revoked_in(trace: &Trace) -> Vec<Fingerprint> {
     records.filter(|record| record.is_revoked).map(|record| record.fingerprint).collect()
 }
 
+/// Returns the time at which the certificate of each name was issued.
+pub(in crate::cli::setup) fn issued_in(trace: &Trace) -> BTreeMap<String, i64> {
+    Certificate::all_in(trace).filter_map(|it| Some((it.name, it.issuance?.time))).collect()
+}
+
 /// A cluster with too many records removes one that is revoked or expired. So if a later copy is full and
 /// lacks the name, the certificate may have been revoked.
 fn was_removed(certificate: &Certificate, related: &[&Trace]) -> bool {

@@ -25,7 +25,7 @@ use store::snapshot::{RESTORE_REVISION_BUMP, Source, WithBumpedRevision, WithNew
 
 pub(super) use self::backups::{Backups, backup_places};
 use self::certificates::Certificates;
-pub(super) use self::certificates::revoked_in;
+pub(super) use self::certificates::{issued_in, revoked_in};
 pub(super) use self::installation::{Installation, Kind};
 pub(super) use self::old_cluster::OldCluster;
 pub(super) use self::trace::Trace;

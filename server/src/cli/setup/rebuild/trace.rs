@@ -128,7 +128,7 @@ impl Trace {
         Some(Predecessor { cluster_id: self.cluster_id?, peer_urls })
     }
 
-    pub(super) fn predecessors(&self) -> Vec<Predecessor> {
+    pub(in crate::cli::setup) fn predecessors(&self) -> Vec<Predecessor> {
         self.record::<Lineage>(lineage::RECORD).unwrap_or_default().predecessors
     }
 
