@@ -58,6 +58,13 @@ impl DeviceRecord {
         (record.fingerprint == device.fingerprint).then_some(record)
     }
 
+    /// Returns the certificates that are not revoked.
+    pub fn all_valid(store: &Store) -> Vec<Fingerprint> {
+        let records = store.records(RECORD_PREFIX).into_iter();
+        let decoded = records.filter_map(|(_, json)| serde_json::from_slice::<Self>(&json).ok());
+        decoded.filter(|record| !record.is_revoked).map(|record| record.fingerprint).collect()
+    }
+
     pub fn permits_rpc(&self, rpc: &Rpc) -> bool {
         rpc.device.is_some_and(|needed| self.access >= needed)
             && (rpc.access != Access::RootRole || self.prefix.is_empty())

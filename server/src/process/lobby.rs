@@ -14,7 +14,7 @@ use std::time::Duration;
 
 use base::panics::lock;
 use client::health::{TAKEOVER_WAIT_PATH, TakeoverWait};
-use http::{Response, StatusCode, Uri};
+use http::{Request, Response, StatusCode, Uri};
 use hyper::server::conn::http1;
 use hyper::service::service_fn;
 use hyper_util::rt::TokioIo;
@@ -25,11 +25,15 @@ use tonic::body::Body;
 
 use crate::config::Config;
 use crate::http::client_runtime::runtime;
+use crate::http::request_filter::RequestFilter;
 use crate::limits;
-use crate::net::connection::ListenerConfig;
+use crate::net::browser;
+use crate::net::connection::{ConnectionInfo, ListenerConfig, ServedProtocols};
 use crate::net::listen::Listener;
 use crate::net::listeners::{BoundListeners, max_client_connections};
+use crate::net::metered::TrafficMeter;
 use crate::net::page::{TEXT, page};
+use crate::net::tls::device::Fingerprint;
 use crate::net::tls::{Stream, TlsContexts};
 use crate::process::systemd::ServiceManager;
 
@@ -49,6 +53,8 @@ struct Pages {
     status: &'static str,
     for_peers: PeerPage,
     wait: Mutex<TakeoverWait>,
+    filter: RequestFilter,
+    valid_devices: Vec<Fingerprint>,
 }
 
 /// Returns the page at a URI of the peer port, if there is one.
@@ -63,15 +69,22 @@ struct Door {
 }
 
 impl Lobby {
+    /// Of the certificates from `kvctl cert issue`, only `valid_devices` are served.
     pub fn open(
         status: &'static str,
         wait: TakeoverWait,
         for_peers: PeerPage,
+        valid_devices: Vec<Fingerprint>,
         config: &Config,
         listeners: &BoundListeners,
         tls: &TlsContexts,
     ) -> io::Result<Self> {
-        let pages = Arc::new(Pages { status, for_peers, wait: Mutex::new(wait) });
+        let filter = RequestFilter {
+            hosts: config.http.host_whitelist.clone(),
+            origins: config.http.cors.clone(),
+        };
+        let pages =
+            Arc::new(Pages { status, for_peers, wait: Mutex::new(wait), filter, valid_devices });
         let runtime = runtime()?;
         let open = listeners.duplicate()?.configure(config, tls);
         for (sockets, is_for_peers, connections_max) in [
@@ -128,13 +141,25 @@ impl Door {
 
     async fn serve(self, stream: TcpStream) -> Option<()> {
         let from = stream.peer_addr().ok().map(crate::net::connection::canonical);
-        let mut stream = match &self.config.tls {
+        let (mut stream, certificate) = match &self.config.tls {
             Some(tls) => {
-                tls.accept_preferring_http1(stream, from, self.config.allows_plaintext).await?.0
+                tls.accept_preferring_http1(stream, from, self.config.allows_plaintext).await?
             }
-            None => Stream::Plain(stream),
+            None => (Stream::Plain(stream), None),
         };
-        let service = service_fn(|request| ready(Ok::<_, Infallible>(self.answer(request.uri()))));
+        let info = ConnectionInfo {
+            listener_config: self.config.clone(),
+            is_tls: !matches!(stream, Stream::Plain(_)),
+            certificate,
+            remote_address: from.map(|address| address.ip()),
+            meter: TrafficMeter::default(),
+            local_address: None,
+        };
+        let service = service_fn(|request| {
+            let response =
+                self.refusal(&request, &info).unwrap_or_else(|| self.answer(request.uri()));
+            ready(Ok::<_, Infallible>(response))
+        });
         let mut http1 = http1::Builder::new();
         let served =
             http1.keep_alive(false).serve_connection(TokioIo::new(&mut stream), service).await;
@@ -142,6 +167,23 @@ impl Door {
             tokio::io::copy(&mut stream, &mut tokio::io::sink()).await.ok()?;
         }
         Some(())
+    }
+
+    /// Makes the checks of a running member.
+    fn refusal<B>(&self, request: &Request<B>, info: &ConnectionInfo) -> Option<Response<Body>> {
+        let forbidden = |text: &str| Some(page(StatusCode::FORBIDDEN, TEXT, format!("{text}\n")));
+        if self.is_for_peers {
+            let is_stranger = browser::is_from_page(request.headers()) || info.device().is_some();
+            return if is_stranger { forbidden("this port is for members") } else { None };
+        }
+        if info
+            .device()
+            .is_some_and(|device| !self.pages.valid_devices.contains(&device.fingerprint))
+        {
+            return forbidden("this certificate is revoked, or this member does not know it");
+        }
+        let filter = &self.pages.filter;
+        filter.check_origin(request, info).or_else(|| filter.check_host(request, info))
     }
 
     fn answer(&self, uri: &Uri) -> Response<Body> {
@@ -155,7 +197,7 @@ impl Door {
             uri.query().is_some_and(|it| it.split('&').any(|it| it == "serializable=true"));
         let json = |status, text: String| page(status, "application/json", text);
         match (uri.path(), self.is_for_peers) {
-            (TAKEOVER_WAIT_PATH, false) => {
+            (TAKEOVER_WAIT_PATH, false) if self.config.protocols != ServedProtocols::Metrics => {
                 let wait = serde_json::to_string(&*lock(&self.pages.wait));
                 json(StatusCode::OK, wait.expect("it is plain text"))
             }

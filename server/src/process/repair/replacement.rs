@@ -19,11 +19,13 @@ use store::offline::salvage;
 use store::wal::{Wal, WalOptions};
 
 use super::Patient;
+use crate::auth::devices::DeviceRecord;
 use crate::config::Url;
 use crate::http::client_runtime::runtime;
 use crate::net::listeners::BoundListeners;
 use crate::net::page::{TEXT, page};
 use crate::net::peer_request;
+use crate::net::tls::device::Fingerprint;
 use crate::net::tls::{Connector, TlsContexts};
 use crate::ops::join::replacement::{OTHER_CLUSTER, ReplacementRequest, ReplacementResponse};
 use crate::process::lobby::Lobby;
@@ -61,6 +63,7 @@ impl Patient<'_> {
             committed: (log.report.committed.term, log.report.committed.index),
             revision: Some(damage.readable.revision),
         };
+        let valid_devices = DeviceRecord::all_valid(&log.base.store);
         let others = self.other_members(log, later_peers);
         if others.is_empty() {
             return Err(self.give_up(&format!(
@@ -70,7 +73,7 @@ impl Patient<'_> {
             )));
         }
 
-        let lobby = self.open_lobby(&request, damage.clone(), listeners, tls)?;
+        let lobby = self.open_lobby(&request, damage.clone(), valid_devices, listeners, tls)?;
         let runtime = runtime()?;
         let asked =
             runtime.block_on(self.keep_asking(&request, &damage, &others, &tls.to_members, &lobby));
@@ -108,6 +111,7 @@ impl Patient<'_> {
         &self,
         request: &ReplacementRequest,
         damage: Damage,
+        valid_devices: Vec<Fingerprint>,
         listeners: &BoundListeners,
         tls: &TlsContexts,
     ) -> std::io::Result<Lobby> {
@@ -124,7 +128,7 @@ impl Patient<'_> {
             describe_damage(response.headers_mut(), &damage);
             Some(response)
         };
-        Lobby::open(WAITING, wait, Box::new(for_peers), self.config, listeners, tls)
+        Lobby::open(WAITING, wait, Box::new(for_peers), valid_devices, self.config, listeners, tls)
     }
 
     fn describe_data(&self, store: &Store) -> Damage {

@@ -51,8 +51,15 @@ impl Lobby {
             reason: "contacting the other members".to_owned(),
             advice: "ask again in a few seconds".to_owned(),
         };
-        let ports =
-            lobby::Lobby::open(WAITING, wait, Box::new(offer_page), config, listeners, tls)?;
+        let ports = lobby::Lobby::open(
+            WAITING,
+            wait,
+            Box::new(offer_page),
+            Vec::new(),
+            config,
+            listeners,
+            tls,
+        )?;
         Ok(Self { ports, offer })
     }
 
