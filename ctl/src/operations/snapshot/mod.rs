@@ -5,7 +5,7 @@ mod target;
 use std::path::Path;
 use std::time::Instant;
 
-use proto::etcdserverpb::SnapshotRequest;
+use proto::etcdserverpb::{SnapshotRequest, StatusRequest};
 use serde_json::Value;
 use tokio::sync::mpsc;
 
@@ -99,6 +99,7 @@ async fn fetch(options: &Options, writer: Writer) -> Result<(Writer, String), Fa
     let session = Session::open(options.clone()).await?;
     let failed = |status| Failure::of_call(endpoint, &status);
     let mut client = session.connection().maintenance();
+    warn_without_leader(&session).await;
     let mut stream = client.snapshot(SnapshotRequest {}).await.map_err(failed)?.into_inner();
     log(&client_source("maintenance.go:236"), "opened snapshot stream; downloading", &[]);
     log(
@@ -127,6 +128,17 @@ async fn fetch(options: &Options, writer: Writer) -> Result<(Writer, String), Fa
     let writer = writing.await.expect("no task panics: that ends the process")?;
     writer.check(endpoint)?;
     Ok((writer, version))
+}
+
+/// After a crash, only a leader can tell a member that the end of its log is committed.
+async fn warn_without_leader(session: &Session) {
+    let status = session.connection().maintenance().status(StatusRequest {}).await;
+    if status.is_ok_and(|status| status.get_ref().leader == 0) {
+        print::note(
+            "warning: this member has no leader, so the snapshot may lack the latest acknowledged writes. If \
+             the quorum is lost for good, kvd recover on its machine keeps all the writes that it has",
+        );
+    }
 }
 
 fn shown(path: &Path) -> Value {
