@@ -26,7 +26,7 @@ use super::catalog::Catalog;
 use super::files::BackupFile;
 use super::listing::Listing;
 use super::records::{self, Report};
-use super::{BACKUP_RETRY_PAUSE, BackupTask, targets};
+use super::{BACKUP_RETRY_PAUSE, BackupTask, REPORT_RETRY_PAUSE, targets};
 use crate::replica::records::now;
 
 /// Time after which a round that has not ended is reported as a failure.
@@ -48,6 +48,10 @@ pub struct Stretch {
 /// Copies new entries for as long as the member runs.
 pub async fn follow(task: BackupTask) {
     let Some(interval) = task.config.log_interval else { return };
+    // After a repair, nothing is archived until the first round has made a backup, so that must not be skipped.
+    while !task.replica.has_caught_up() {
+        tokio::time::sleep(REPORT_RETRY_PAUSE).await;
+    }
     let mut ticks = tokio::time::interval(interval);
     ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
     let mut follower = Follower {
@@ -60,13 +64,11 @@ pub async fn follow(task: BackupTask) {
     };
     loop {
         ticks.tick().await;
-        if follower.task.replica.has_caught_up() {
-            let error = follower.round().await.err();
-            if error.is_some() {
-                *lock(&follower.task.state.stretch) = None;
-            }
-            follower.report(error.map(|error| format!("{error:#}"))).await;
+        let error = follower.round().await.err();
+        if error.is_some() {
+            *lock(&follower.task.state.stretch) = None;
         }
+        follower.report(error.map(|error| format!("{error:#}"))).await;
     }
 }
 
