@@ -1,8 +1,9 @@
 //! Certificates from `kvctl cert issue` after a restore or a recovery.
 
-use harness::workspace_binary;
+use harness::{has_programs, workspace_binary};
 
 use super::*;
+use crate::join::free_address;
 
 /// Issues a certificate into a folder of its own.
 pub(super) fn issue(work_dir: &WorkDir, member: &Member, name: &str, folder: &str) {
@@ -82,7 +83,16 @@ fn certificates_do_not_go_back_in_time_with_the_keys() {
 }
 
 #[test]
-fn a_revocation_beyond_damage_in_the_wal_holds() {
+fn a_revocation_beyond_damage_in_the_wal_holds_after_a_recovery() {
+    revoke_beyond_damage("recover --yes");
+}
+
+#[test]
+fn a_revocation_beyond_damage_in_the_wal_holds_after_a_repair() {
+    revoke_beyond_damage("init");
+}
+
+fn revoke_beyond_damage(restart: &str) {
     let work_dir = WorkDir::new();
     let mut a = work_dir.start("a", "init");
     a.kvctl("put key old");
@@ -95,7 +105,8 @@ fn a_revocation_beyond_damage_in_the_wal_holds() {
     damage_wal(&a.data_dir, b'd');
     fs::remove_dir_all(a.data_dir.join("member/db")).unwrap();
 
-    rebuild(&work_dir, "a", &mut a, "recover --yes");
+    let output = rebuild(&work_dir, "a", &mut a, restart);
+    assert!(output.contains("remain valid: kept. A last-minute"), "{output}");
     assert_eq!(a.kvctl("get key --print-value-only"), "old");
     assert!(gets_in(&work_dir, &a, "kept/kept"));
     assert!(!gets_in(&work_dir, &a, "stolen/stolen"));
@@ -106,12 +117,16 @@ fn a_revocation_beyond_damage_in_the_wal_holds() {
 fn a_revocation_that_the_standby_has_missed_returns_with_an_old_member() {
     let work_dir = WorkDir::new();
     let mut a = work_dir.start("a", "init");
-    issue(&work_dir, &a, "stolen", "stolen");
+    for name in ["stolen", "lost", "kept"] {
+        issue(&work_dir, &a, name, name);
+    }
     let join = a.join_command("member token create");
     let mut standby = work_dir.start("s", &format!("{join} --standby"));
     standby.kvctl("get key --consistency s");
     standby.kill();
     a.kvctl("cert revoke stolen");
+    a.kvctl("cert revoke lost");
+    issue(&work_dir, &a, "lost", "again");
     a.kill();
 
     rebuild(&work_dir, "s", &mut standby, "recover --yes");
@@ -120,4 +135,57 @@ fn a_revocation_that_the_standby_has_missed_returns_with_an_old_member() {
     let a = work_dir.set_up("a", "a", &a.address, &format!("{join} --yes"));
     a.kvctl("get key");
     assert!(!gets_in(&work_dir, &standby, "stolen/stolen"));
+    assert!(!gets_in(&work_dir, &standby, "lost/lost"));
+    assert!(gets_in(&work_dir, &standby, "kept/kept"));
+}
+
+#[test]
+#[ignore = "slow"]
+fn a_waiting_member_refuses_what_a_running_one_refuses() {
+    if !has_programs(&["curl"]) {
+        return;
+    }
+    let work_dir = WorkDir::new();
+    let mut members = work_dir.start_three();
+    for name in ["kept", "stolen"] {
+        issue(&work_dir, &members[0], name, name);
+    }
+    members[0].kvctl("cert revoke stolen");
+    members[0].kvctl(&format!("put key {}", "d".repeat(3000)));
+    members[0].kvctl("put key later");
+    members.iter_mut().for_each(Member::kill);
+    damage_wal(&members[0].data_dir, b'd');
+
+    let address = &members[0].address;
+    let metrics = format!("http://{}", free_address());
+    let line = format!("--config-file a/kvd.yaml --listen-metrics-urls {metrics}");
+    let waiting = work_dir.spawn("a", "a", address, &line);
+    wait("the member waits", || waiting.output().find("cannot start yet"));
+
+    let client_port: u16 = address.rsplit(':').next().unwrap().parse().unwrap();
+    let client_page = format!("https://{address}/kvd/waiting");
+    let peer_page = format!("https://127.0.0.1:{}/kvd/report", client_port + 1);
+    let metrics_page = format!("{metrics}/kvd/waiting");
+    for (url, certificate, origin, is_served) in [
+        (&client_page, "a/pki/client", "", true),
+        (&client_page, "kept/kept", "", true),
+        (&client_page, "stolen/stolen", "", false),
+        (&client_page, "a/pki/client", "https://example.org", false),
+        (&peer_page, "a/pki/member", "", true),
+        (&peer_page, "a/pki/member", "https://example.org", false),
+        (&peer_page, "kept/kept", "", false),
+        (&metrics_page, "a/pki/client", "", false),
+    ] {
+        let files =
+            format!("--cacert a/pki/ca.crt --cert {certificate}.crt --key {certificate}.key");
+        let mut curl = Command::new("curl");
+        curl.args(files.split(' ')).args(["--header", &format!("Origin:{origin}"), url]);
+        let page =
+            String::from_utf8(curl.current_dir(work_dir.path()).output().unwrap().stdout).unwrap();
+        assert_eq!(
+            page.contains(".wal is damaged"),
+            is_served,
+            "{url} {certificate} {origin}: {page}"
+        );
+    }
 }

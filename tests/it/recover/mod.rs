@@ -2,6 +2,7 @@
 
 mod by_hand;
 mod certificates;
+mod restore;
 mod sequences;
 
 use std::fs;
@@ -64,7 +65,12 @@ fn a_survivor_becomes_a_new_cluster_once_the_old_one_has_no_quorum() {
     c.kill();
     a.kvctl("put key new");
     let old = header(&a);
-    a.kvctl(&format!("snapshot save {}/old.db", work_dir.path().display()));
+    let warnings_of_snapshot = |file: &str| {
+        let saved = a.try_kvctl(&format!("snapshot save {}/{file}", work_dir.path().display()));
+        assert!(saved.status.success());
+        String::from_utf8(saved.stderr).unwrap()
+    };
+    assert_eq!(warnings_of_snapshot("old.db"), "");
     for name in ["a", "c"] {
         let refusal = check(&work_dir, name).unwrap_err();
         assert!(refusal.contains("still has a quorum"), "{refusal}");
@@ -76,6 +82,7 @@ fn a_survivor_becomes_a_new_cluster_once_the_old_one_has_no_quorum() {
         lagging.contains("a has newer data") && lagging.contains("Try starting it"),
         "{lagging}"
     );
+    assert!(warnings_of_snapshot("rescue.db").contains("kvd recover"));
     let running = check(&work_dir, "a").unwrap();
     assert!(running.contains(&format!("Revision    {}\n", old["revision"])), "{running}");
     assert!(running.contains("b does not respond") && !running.contains("Warning"), "{running}");

@@ -29,7 +29,30 @@ async fn a_torn_end_is_dropped_only_with_the_option_and_is_reported() {
     assert_eq!(keys(&cluster, 0).await, ["kept"]);
     assert!(put(&cluster, 0, "later", 10).await >= lost_revision + BUMP);
     let report = doctor(&cluster);
-    assert!(report.contains("n1 has repaired itself") && report.contains("are lost"), "{report}");
+    let loss = format!("any writes after revision {} (20", lost_revision - 1);
+    assert!(report.contains("n1 has repaired itself") && report.contains(&loss), "{report}");
+}
+
+/// A snapshot file that is newer than the last checkpoint becomes the base of the repair.
+#[tokio::test]
+async fn a_mistake_from_before_two_repairs_can_be_undone() {
+    let scratch = tempfile::tempdir().unwrap();
+    let mut cluster = start(1, &[SELF_REPAIR]);
+    let written = put(&cluster, 0, "deleted", 7).await;
+    kvctl(&cluster, "del deleted");
+    kvctl(&cluster, &format!("snapshot save {}/snapshot.db", scratch.path().display()));
+    for (kept, torn) in [("kept1", "torn1"), ("kept2", "torn2")] {
+        tear_end(&mut cluster, kept, torn).await;
+        cluster.start_again(0).unwrap();
+    }
+    put(&cluster, 0, "later", 10).await;
+
+    assert_eq!(
+        kvctl(&cluster, &format!("get deleted --at {written} --print-value-only")),
+        "deleted\n"
+    );
+    let output = kvctl(&cluster, &format!("undo {} --yes", written + 1));
+    assert_eq!(keys(&cluster, 0).await, ["deleted", "kept1", "kept2", "later"], "{output}");
 }
 
 #[tokio::test]

@@ -82,10 +82,38 @@ fn only_damage_after_the_applied_entry_ends_the_salvage() {
     assert_eq!(salvaged(&disk, id(1, 9), log), 9);
 }
 
-/// Disk that refuses to open the second segment.
+/// Disk that refuses to open the second segment, or to read it from an offset on.
 struct UnreadableSegmentDisk {
     disk: SimulatedDisk,
     errno: i32,
+    bad_offset: Option<u64>,
+}
+
+struct PartlyReadableFile {
+    file: Arc<dyn DiskFile>,
+    errno: i32,
+    bad_offset: u64,
+}
+
+impl DiskFile for PartlyReadableFile {
+    fn size(&self) -> io::Result<u64> {
+        self.file.size()
+    }
+    fn read_at(&self, buffer: &mut [u8], offset: u64) -> io::Result<usize> {
+        if offset + buffer.len() as u64 > self.bad_offset {
+            return Err(io::Error::from_raw_os_error(self.errno));
+        }
+        self.file.read_at(buffer, offset)
+    }
+    fn write_at(&self, bytes: &[u8], offset: u64) -> io::Result<usize> {
+        self.file.write_at(bytes, offset)
+    }
+    fn allocate(&self, bytes: u64) -> io::Result<()> {
+        self.file.allocate(bytes)
+    }
+    fn sync(&self) -> io::Result<()> {
+        self.file.sync()
+    }
 }
 
 impl Disk for UnreadableSegmentDisk {
@@ -99,9 +127,13 @@ impl Disk for UnreadableSegmentDisk {
         self.disk.create(path)
     }
     fn open(&self, path: &Path) -> io::Result<Arc<dyn DiskFile>> {
-        match path == segment_path(2) {
-            true => Err(io::Error::from_raw_os_error(self.errno)),
-            false => self.disk.open(path),
+        let file = self.disk.open(path)?;
+        match self.bad_offset {
+            _ if path != segment_path(2) => Ok(file),
+            Some(bad_offset) => {
+                Ok(Arc::new(PartlyReadableFile { file, errno: self.errno, bad_offset }))
+            }
+            None => Err(io::Error::from_raw_os_error(self.errno)),
         }
     }
     fn rename(&self, from: &Path, to: &Path) -> io::Result<()> {
@@ -116,10 +148,22 @@ impl Disk for UnreadableSegmentDisk {
 }
 
 #[test]
+fn an_unreadable_block_costs_no_more_entries_than_a_corrupt_one() {
+    let (disk, _) = disk_with_log();
+    let last_of = |disk: &dyn Disk| read_damaged(disk, dir(), id(0, 0), &mut |_| {}).unwrap().last;
+    let unreadable = UnreadableSegmentDisk { disk: disk.copy(), errno: 5, bad_offset: Some(4096) };
+
+    let mut content = disk.file(&segment_path(2)).unwrap();
+    content[4096..].fill(0xa5);
+    disk.set_file(&segment_path(2), content);
+    assert_eq!(last_of(&unreadable), last_of(&disk));
+}
+
+#[test]
 fn only_media_errors_count_as_damage() {
     let (disk, _) = disk_with_log();
     let (eio, eacces, emfile) = (5, 13, 24);
-    let refusing = |errno| UnreadableSegmentDisk { disk: disk.copy(), errno };
+    let refusing = |errno| UnreadableSegmentDisk { disk: disk.copy(), errno, bad_offset: None };
     let found = read_damaged(&refusing(eio), dir(), id(0, 0), &mut |_| {}).unwrap();
     assert!(found.damage.is_some() && found.last.index < LAST / 2, "{found:?}");
     for errno in [eacces, emfile] {

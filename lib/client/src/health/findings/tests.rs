@@ -1,5 +1,6 @@
 //! Tests each rule on a cluster with one problem, and all of them on one without.
 
+mod copies;
 mod network;
 mod old_copies;
 
@@ -126,7 +127,7 @@ fn unreachable_members_are_reported() {
         |survey| make_unreachable(survey, 2, "connection refused"),
         urgent,
         "n3 does not answer at http://10.0.0.3:2379: connection refused",
-        "systemctl start kvd; if it is lost permanently: kvctl member remove 3, then kvctl member \
+        "systemctl start kvd on n3; if it is lost permanently: kvctl member remove 3, then kvctl member \
          add n3 --peer-urls http://10.0.0.3:2380",
     );
     expect_finding(
@@ -172,7 +173,7 @@ fn without_a_quorum_the_fix_is_to_start_the_members() {
     let findings = survey.findings();
     assert_eq!(survey.state(&findings), State::Down);
     assert_eq!(findings[0].what, "the cluster has no leader");
-    assert!(findings[0].fix.starts_with("start n2 and n3, "), "{findings:#?}");
+    assert!(findings[0].fix.starts_with("run systemctl start kvd on n2 and n3; "), "{findings:#?}");
     assert_eq!(findings.len(), 3, "{findings:#?}");
 }
 
@@ -532,7 +533,7 @@ fn set_up_by_init(survey: &mut Survey) {
 fn the_fix_for_a_corrupt_member_depends_on_the_cluster() {
     for (id, is_from_init, title, fix) in [
         (2, false, "n2", "kvctl member remove 2, then kvctl member add n2 "),
-        (2, true, "n2", "kvctl member replace n2; then kvctl alarm disarm"),
+        (2, true, "n2", "kvctl member replace n2, then the line that it prints"),
         (7, false, "a member", "equal hashes: kvctl alarm disarm"),
     ] {
         let change = |survey: &mut Survey| {
@@ -561,17 +562,20 @@ fn a_worn_card_is_copied_if_the_others_have_no_quorum() {
 }
 
 #[test]
-fn one_of_two_voters_is_replaced_after_a_forced_new_cluster() {
-    for (is_from_init, add) in [(false, "member add n2 "), (true, "member token create")] {
+fn one_of_two_voters_is_replaced_after_a_recovery() {
+    for (is_from_init, add) in
+        [(false, "which prints the next steps"), (true, "then the line that it prints")]
+    {
         let mut survey = cluster();
         survey.members.truncate(2);
         make_unreachable(&mut survey, 1, "connection refused");
         each(&mut survey, |_, answer| answer.metrics.as_mut().unwrap().lost_data = Some(2));
+        each(&mut survey, |_, answer| answer.status.leader = 0);
         if is_from_init {
             set_up_by_init(&mut survey);
         }
         let fix = survey.findings().remove(0).fix;
-        assert!(fix.contains(&format!("--force-new-cluster, then kvctl {add}")), "{fix}");
+        assert!(fix.contains(&format!("kvd recover on n1, {add}")), "{fix}");
     }
 }
 
@@ -651,8 +655,12 @@ fn every_remedy_for_a_lost_quorum_first_asks_for_a_look_from_another_machine() {
     make_unreachable(&mut survey, 1, "the connection attempt timed out");
     make_unreachable(&mut survey, 2, "the connection attempt timed out");
     each(&mut survey, |_, answer| answer.status.leader = 0);
-    for Finding { fix, .. } in survey.findings() {
-        assert!(fix.find("may be cut off").unwrap() < fix.find("kvd restore").unwrap(), "{fix}");
+    let fixes: String = survey.findings().into_iter().map(|Finding { fix, .. }| fix).collect();
+    for last_resort in ["kvd recover", "kvd restore"] {
+        assert!(
+            fixes.find("may be cut off").unwrap() < fixes.find(last_resort).unwrap(),
+            "{fixes}"
+        );
     }
 }
 
