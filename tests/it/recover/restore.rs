@@ -99,6 +99,8 @@ fn a_replay_that_differs_from_the_recorded_revision_is_refused() {
         );
     }
     assert!(restore("--list").unwrap().contains(" 1-3 "));
+    let bumped = restore("--revision 3 --bump-revision --output bumped.db").unwrap();
+    assert!(bumped.contains(&format!("has revision {}.", 2 * BUMP + 5)), "{bumped}");
     for revision in [2, 3] {
         let output = restore(&format!("--revision {revision} --output {revision}.db")).unwrap();
         assert!(output.contains(&format!(".db has revision {revision}.")), "{output}");

@@ -13,11 +13,9 @@ use etcd_data::check_free_space;
 use super::arguments::{Arguments, Goal};
 use super::choice;
 use crate::config::{Location, S3Options};
-use crate::ops::backup::catalog::Catalog;
 use crate::ops::backup::files::{BackupFile, ENCRYPTED_SUFFIX};
 use crate::ops::backup::listing::Listing;
 use crate::ops::backup::targets::{Bucket, Directory, Target};
-use crate::replica::records::now;
 
 /// Name in the data directory of a backup that was downloaded or decrypted.
 const LOCAL_COPY: &str = "restoring.db";
@@ -92,8 +90,8 @@ impl BackupSource {
             (Err(_), Location::Directory(_)) if named.is_some() => Listing::default(),
             (listing, _) => listing.with_context(|| format!("cannot read {from}"))?,
         };
-        let revisions = Catalog::new(&listing, now()).ranges.into_iter().map(|it| it.revision);
-        let (highest_revision, is_chosen) = (revisions.max().unwrap_or(0), named.is_none());
+        let highest_revision = listing.highest_revision();
+        let is_chosen = named.is_none();
         let (name, time) = if let Some(name) = named {
             let option = arguments.goal.option();
             ensure!(

@@ -24,9 +24,11 @@ impl Reached {
             print_line(&format!("The data is as of {}.", in_both_zones(time_ms)));
         }
         match (&self.damage, arguments.goal) {
-            (Some(why), _) => self.refuse(&format!("the log cannot be read any further: {why}"))?,
+            (Some(why), _) => {
+                self.refuse(&format!("the log cannot be read any further: {why}"), arguments)?
+            }
             (None, Goal::Revision(wanted)) if self.revision < wanted => {
-                self.refuse(&format!("there is no log up to revision {wanted}"))?;
+                self.refuse(&format!("there is no log up to revision {wanted}"), arguments)?;
             }
             (None, Goal::Time(period)) => {
                 self.warn_if_before(period.last_ms.min(text::now_ms()), arguments.assumes_yes)?
@@ -36,9 +38,12 @@ impl Reached {
         arguments.max_age.map_or(Ok(()), |limit| self.check_age(limit))
     }
 
-    fn refuse(&self, why: &str) -> anyhow::Result<()> {
+    /// With `--yes`, this fails as it does in a script.
+    fn refuse(&self, why: &str, arguments: &Arguments) -> anyhow::Result<()> {
         let revision = self.revision;
-        if confirm(&format!("Warning: {why}.\nGo on with revision {revision}?")) == Some(true) {
+        if !arguments.assumes_yes
+            && confirm(&format!("Warning: {why}.\nGo on with revision {revision}?")) == Some(true)
+        {
             return Ok(());
         }
         bail!(

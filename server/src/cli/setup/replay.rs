@@ -189,6 +189,7 @@ impl<'a> FetchedLog<'a> {
             let content = fs::read(self.dir.join(file.to_string()))?;
             for (id, payload) in pieces::decode(self.timeline, file, &content)? {
                 if id.index > store.applied().index {
+                    ensure!(id > store.applied(), "{file} does not continue the entries before it");
                     store.apply_within(id, decode(&payload)?.input(), None)?;
                 }
             }

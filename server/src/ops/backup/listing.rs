@@ -58,6 +58,13 @@ impl Listing {
         self.logs.keys().copied()
     }
 
+    /// Returns the highest revision in any name. Clients may have seen it, even if it cannot be restored.
+    pub fn highest_revision(&self) -> i64 {
+        let ends = self.logs.values().flatten().filter_map(LogFile::piece_end);
+        let of_backups = self.backups.iter().map(|backup| backup.revision);
+        ends.map(|end| end.revision).chain(of_backups).max().unwrap_or(0)
+    }
+
     /// Returns the last entry in the pieces of a timeline, or 0.
     pub fn last_shipped(&self, timeline: Timeline) -> u64 {
         self.log(timeline).iter().rfind(|file| file.is_piece()).map_or(0, |file| file.last.index)

@@ -63,7 +63,7 @@ impl Backups {
     }
 
     pub(super) fn highest_revision(&self) -> i64 {
-        self.catalog.ranges.iter().map(|range| range.revision).max().unwrap_or(0)
+        self.listing.highest_revision()
     }
 
     /// Adds the last state of each cluster in the target. It reads only what `traces` do not cover.
