@@ -25,8 +25,11 @@ impl Patient<'_> {
         // The repair continues from a snapshot file if that is newer than the checkpoint.
         if !log.base.is_engine
             && let Some(checkpoint) = salvage::continued_checkpoint(&self.dir)
+            && let Err(error) = self.replay_into_history(&checkpoint)
         {
-            self.replay_into_history(&checkpoint)?;
+            tracing::warn!(
+                "cannot read the changes since the last checkpoint, so the history has a gap: {error:#}"
+            );
         }
         if log.report.damage.is_none() {
             return Ok(());

@@ -37,11 +37,6 @@ pub(super) fn replace_log(
     let members = log.members.as_ref().ok_or_else(unrecoverable)?;
     require_single_member(dir, identity, &log.base.store, members)?;
     confirm_loss(dir, &log.report, yes)?;
-    if log.report.damage.is_some() && store::datadir::pki_folder(dir.path()).exists() {
-        report_step(
-            "the lost entries may have revoked a certificate; check kvctl cert list after the start",
-        );
-    }
 
     log.rewrite(dir, None, &report_step).map_err(|error| match error {
         RepairError::Files(fatal) => failed(fatal),
@@ -81,7 +76,8 @@ fn confirm_loss(dir: &DataDir, report: &SalvageReport, yes: bool) -> Result<(), 
     let Some(damage) = &report.damage else { return Ok(()) };
     let loss = format!(
         "the log is readable up to entry {}; all later entries are lost if it is truncated there \
-         ({}). If members were added to the cluster after that, replace this member instead",
+         ({}). Unlike kvd --self-repair, this also loses the recent history for undo, and any later \
+         revocation of a certificate. If members were added to the cluster after that, replace this member instead",
         report.last.index,
         describe_fatal(damage)
     );

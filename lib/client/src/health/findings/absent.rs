@@ -51,10 +51,12 @@ fn describe(survey: &Survey, member: &Member, unreachable: &UnreachableEndpoint)
     }
 }
 
-/// The member has told the leader so before it stopped. The leader has those writes.
+/// The member has told the leader so before it stopped. The leader has those writes, unless it runs
+/// kvd 1.2, which also sets this metric for writes that it has lost itself.
 fn has_lost_writes(survey: &Survey, member: &Member) -> bool {
     let mut metrics = survey.answers().flat_map(|answer| &answer.metrics);
-    member.damage().is_none() && metrics.any(|it| it.lost_data == Some(member.id))
+    member.damage().is_none()
+        && metrics.any(|it| it.lost_data == Some(member.id) && it.last_entry.is_some())
 }
 
 fn consequence(survey: &Survey, member: &Member) -> (Severity, String) {
@@ -117,7 +119,8 @@ fn remedy(survey: &Survey, member: &Member, cause: &Diagnosis) -> String {
         ),
         _ if is_from_init(survey) => format!(
             "{first}; {OR}if the machine is up, {} finds lost settings, a full disk or a changed address; \
-             {OR}if it is lost permanently, or still does not start: {replace}",
+             if the member stops again, read its log and run doctor once more, because it may have the best \
+             data; {OR}if it is lost permanently, or its files are unusable: {replace}",
             on(&title, "kvctl doctor")
         ),
         _ => format!("{first}; {OR}if it is lost permanently: {replace}"),

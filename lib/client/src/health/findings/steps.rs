@@ -46,7 +46,8 @@ pub(super) fn then_join(machines: &[String], standbys: &[String]) -> String {
         joins.push(on_each(machines, "kvd join <ADDRESS> --token <TOKEN>"));
     }
     if !standbys.is_empty() {
-        joins.push(on_each(standbys, "kvd join <ADDRESS> --standby --token <TOKEN>"));
+        let join = on_each(standbys, "kvd join <ADDRESS> --standby --token <TOKEN>");
+        joins.push(format!("{join}, where you have to add --standby"));
     }
     if joins.is_empty() {
         return String::new();
