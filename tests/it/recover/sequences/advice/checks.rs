@@ -73,30 +73,40 @@ impl Home<'_> {
     }
 
     pub(super) fn check_history(&mut self, voter: Machine) {
+        // A member that gets its data from elsewhere begins a new history.
+        let was_rebuilt =
+            ["# kvd recover", "# kvd restore"].iter().any(|it| self.transcript.contains(it));
+        let may_have_gap = was_rebuilt || self.alive().len() > 1;
         for write in self.ledger.owed.iter().step_by(7) {
             let revision = self.ledger.acknowledged[write];
             let get = format!("kvctl get {COUNTER} --at {revision} --print-value-only");
             let output = self.site.run(voter, &get);
             let is_right = match output.is_success {
                 true => output.text.trim() == write.to_string(),
-                false => output.text.contains("history"),
+                false => may_have_gap && output.text.contains("history"),
             };
             assert!(is_right, "{get} should print {write} or name a gap: {}", output.text);
         }
     }
 
-    /// `was_recorded` is false if mishaps have destroyed every trace of the revocation.
-    pub(super) fn check_revocation(&mut self, voter: Machine, was_recorded: bool) {
+    pub(super) fn lost_phone_gets_in(&mut self, voter: Machine) -> bool {
         let get = format!(
             "kvctl get key --endpoints https://127.0.0.1:2379 --cacert /var/lib/kvd/pki/ca.crt \
              --cert {FILES}/lost/phone.crt --key {FILES}/lost/phone.key"
         );
-        if !self.site.run(voter, &get).is_success {
+        self.site.run(voter, &get).is_success
+    }
+
+    /// `was_recorded` is false if mishaps have destroyed every trace of the revocation.
+    pub(super) fn check_revocation(&mut self, voter: Machine, was_recorded: bool) {
+        if !self.lost_phone_gets_in(voter) {
             return;
         }
         let is_kept = self.ledger.owed.contains(&self.write_after_revocation);
         assert!(!is_kept, "the lost phone gets in, although later writes have survived");
-        let is_named = self.transcript.contains("kvctl cert ");
+        let is_named = ["remain valid: phone", "kvctl cert list"]
+            .iter()
+            .any(|it| self.transcript.contains(it));
         assert!(
             is_named || !was_recorded,
             "the lost phone gets in, and nothing has warned of that"

@@ -70,6 +70,7 @@ impl<'a> Home<'a> {
         self.wait_until_whole();
 
         self.insist(&format!("kvctl cert issue phone --dir {FILES}/lost"));
+        wait("the phone gets in", || self.lost_phone_gets_in("pi1").then_some(()));
         self.write_surely(3);
         self.insist("kvctl backups now");
         self.take_images();
