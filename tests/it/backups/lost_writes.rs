@@ -77,7 +77,8 @@ fn alarm(cluster: &Cluster) -> Option<String> {
 async fn expect_alarm_and_follow_it(cluster: &mut Cluster) {
     let fix = cluster.wait("the alarm", async || alarm(cluster)).await.unwrap();
     stop(cluster);
-    let (_, command) = fix.split_once("on n1: kvd ").expect(&fix);
+    let (_, rest) = fix.split_once("and run kvd ").expect(&fix);
+    let (command, _) = rest.split_once(" on n1").expect(&fix);
     run_kvd(Path::new("/"), command).unwrap();
     cluster.start_again(0).unwrap();
     assert_eq!(kvctl(cluster, "get key --print-value-only"), "lost\n");

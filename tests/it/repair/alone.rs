@@ -181,7 +181,8 @@ async fn the_command_of_doctor_deletes_old_copies_and_spares_the_current_wal() {
 
     let advice = async || {
         let report = kvctl(&cluster, "doctor");
-        Some(report.split_once("run this on n1: ")?.1.lines().next()?.replace("sudo ", ""))
+        let (_, rest) = report.split_once("no data is missing, run ")?;
+        Some(rest.split_once(" on n1")?.0.replace("sudo ", ""))
     };
     let command = cluster.wait("doctor lists the copies", advice).await.unwrap();
     assert!(command.contains("before-recover-1") && command.contains("wal.damaged-1"), "{command}");

@@ -98,6 +98,10 @@ fn remedy(survey: &Survey, member: &Member, cause: &Diagnosis) -> String {
         true => format!("run {}", on(&title, &service_command(survey, "start"))),
         false => printable(&cause.advice),
     };
+    let moved = match should_start {
+        true => String::new(),
+        false => format!("{OR}if its address has changed, run {}; ", on(&title, "sudo kvd init")),
+    };
     let replace = replacement(survey, member);
 
     match survey.spare_voters() {
@@ -118,9 +122,9 @@ fn remedy(survey: &Survey, member: &Member, cause: &Diagnosis) -> String {
             on(&title, &service_command(survey, "stop"))
         ),
         _ if is_from_init(survey) => format!(
-            "{first}; {OR}if the machine is up, {} finds lost settings, a full disk or a changed address; \
+            "{first}; {OR}if the machine is up, {} finds lost settings or a full disk; \
              if the member stops again, read its log and run doctor once more, because it may have the best \
-             data; {OR}if it is lost permanently, or its files are unusable: {replace}",
+             data; {moved}{OR}if it is lost permanently, or its files are unusable: {replace}",
             on(&title, "kvctl doctor")
         ),
         _ => format!("{first}; {OR}if it is lost permanently: {replace}"),

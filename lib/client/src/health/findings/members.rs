@@ -147,7 +147,7 @@ pub(super) fn never_started(survey: &Survey) -> Vec<Finding> {
             false => (Severity::Warning, "it counts as a failed voting member"),
         };
         let fix = format!(
-            "start it with the variables that kvctl member add printed, or repeat its kvd join; {OR}or run {}",
+            "start it with the variables that kvctl member add printed, or repeat its kvd join; {OR}or: {}",
             at_voter(survey, &format!("member remove {id:x}"))
         );
         Finding::new(severity, what, why, fix)

@@ -20,7 +20,7 @@ fn remedy_for_low_disk(survey: &mut Survey) -> String {
 #[test]
 fn old_copies_are_listed_and_come_first_when_space_is_short() {
     let what = "n3 has old copies of its files: /old (500 B)";
-    expect_finding(add_copy, Severity::Advice, what, "on n3: rm -r /old");
+    expect_finding(add_copy, Severity::Advice, what, "run rm -r /old on n3");
 
     let mut survey = cluster();
     add_copy(&mut survey);
