@@ -82,7 +82,7 @@ fn a_terminal_is_asked_before_older_data_is_restored() {
         command.env("TZ", "CET-1");
         command
     };
-    let mut terminal = Terminal::start(command("--time 2020-01-02"));
+    let mut terminal = Terminal::start(command("--time 2020-01-02T12:00Z"));
     terminal.wait_for("Go on with the older data? [y/N]");
     terminal.type_line("n");
     assert!(!terminal.end().1.success() && !file.exists());
