@@ -17,7 +17,7 @@ use store::offline::salvage;
 
 use super::Patient;
 use crate::auth::devices::{DeviceRecord, ISSUANCE_PREFIX, RECORD_PREFIX};
-use crate::config::{BackupConfig, Location};
+use crate::config::Location;
 use crate::ops::backup::catalog::{Catalog, Range};
 use crate::ops::backup::listing::Listing;
 use crate::ops::backup::log::pieces::{self, Kind, Timeline};
@@ -44,7 +44,14 @@ impl<'a> Patient<'a> {
     /// The state in `log` has all entries that are kept.
     pub(super) fn find_remains(&self, log: &DamagedLog) -> Remains<'a> {
         let kept = log.report.last;
-        let (ranges, mut changes) = self.read_backups(log).unwrap_or_default();
+        let newest_backup = self.newest_backup(log.identity.cluster_id);
+        let mut changes = Changes::new();
+        if newest_backup.is_some()
+            && let Some(timeline) = records::timeline(&log.base.store).value
+        {
+            let archived = self.read_target(move |target| archived_changes(target, timeline, kept));
+            changes = archived.unwrap_or_default();
+        }
 
         let mut last_kept_ms = None;
         salvage::read_fragments(&self.dir, &mut |id, payload| {
@@ -56,22 +63,30 @@ impl<'a> Patient<'a> {
         });
         changes.retain(|id, _| *id > kept);
 
-        let own = ranges.into_iter().filter(|range| range.cluster_id() == log.identity.cluster_id);
-        let location = self.config.backup.as_ref().map(|backup| &backup.location);
-        Remains {
-            last_kept_ms,
-            certificates: changes.into_values().collect(),
-            newest_backup: location.zip(own.max_by_key(|range| range.revision)),
-        }
+        Remains { last_kept_ms, certificates: changes.into_values().collect(), newest_backup }
     }
 
-    fn read_backups(&self, log: &DamagedLog) -> Option<(Vec<Range>, Changes)> {
-        let settings = self.config.backup.clone()?;
-        let timeline = records::timeline(&log.base.store).value;
-        let kept = log.report.last;
+    /// Reads only the names of files.
+    pub(super) fn newest_backup(&self, cluster_id: u64) -> Option<(&'a Location, Range)> {
+        let listing = self.read_target(|target| Listing::read(target, None))?;
+        let ranges = Catalog::new(&listing, now()).ranges.into_iter();
+        let own = ranges.filter(|range| range.cluster_id() == cluster_id);
+        Some((&self.config.backup.as_ref()?.location, own.max_by_key(|range| range.revision)?))
+    }
+
+    /// Returns `None` if the member has no backup target, or if that fails or is too slow.
+    fn read_target<T: Send + 'static>(
+        &self,
+        read: impl FnOnce(&dyn Target) -> anyhow::Result<T> + Send + 'static,
+    ) -> Option<T> {
+        let backup = self.config.backup.clone()?;
+        let open_and_read = move || match &backup.location {
+            Location::Directory(path) => read(&Directory::new(path.clone())),
+            Location::S3 { bucket, prefix } => read(&Bucket::new(bucket, prefix, &backup.s3)?),
+        };
         let (sender, result) = mpsc::channel();
         // Nobody listens after the timeout.
-        std::thread::spawn(move || drop(sender.send(read_target(&settings, timeline, kept))));
+        std::thread::spawn(move || drop(sender.send(open_and_read())));
         result.recv_timeout(BACKUP_TIMEOUT).ok()?.ok()
     }
 }
@@ -91,20 +106,13 @@ impl Remains<'_> {
 }
 
 /// A member has no key for encrypted pieces.
-fn read_target(
-    backup: &BackupConfig,
-    timeline: Option<Timeline>,
+fn archived_changes(
+    target: &dyn Target,
+    timeline: Timeline,
     kept: LogId,
-) -> anyhow::Result<(Vec<Range>, Changes)> {
-    let target: Box<dyn Target> = match &backup.location {
-        Location::Directory(path) => Box::new(Directory::new(path.clone())),
-        Location::S3 { bucket, prefix } => Box::new(Bucket::new(bucket, prefix, &backup.s3)?),
-    };
-    let listing = Listing::read(&*target, None)?;
-    let ranges = Catalog::new(&listing, now()).ranges;
+) -> anyhow::Result<Changes> {
+    let listing = Listing::read(target, Some(timeline))?;
     let mut changes = Changes::new();
-    let Some(timeline) = timeline else { return Ok((ranges, changes)) };
-
     let later = listing.log(timeline).iter().filter(|file| file.last > kept);
     for file in later.filter(|file| matches!(file.kind, Kind::Piece { is_encrypted: false, .. })) {
         let read = || {
@@ -117,7 +125,7 @@ fn read_target(
             note_change(&mut changes, id, &payload);
         }
     }
-    Ok((ranges, changes))
+    Ok(changes)
 }
 
 fn note_change(changes: &mut Changes, id: LogId, payload: &[u8]) {

@@ -105,7 +105,7 @@ impl Patient<'_> {
         let _ = salvage::replay_readable(&self.dir, &log.base.store);
         let readable = log.base.store.revision();
 
-        let remedy = match self.find_remains(log).newest_backup {
+        let remedy = match self.newest_backup(log.identity.cluster_id) {
             Some((location, range)) if range.revision > readable => format!(
                 "The backups reach revision {}, so restore them:\n  {}",
                 range.revision,
