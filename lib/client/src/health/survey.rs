@@ -242,6 +242,11 @@ impl Survey {
         metrics.flat_map(|it| &it.successors).find(|it| it.id == member.id && member.is_learner)
     }
 
+    /// True for a voter, and for the learner that is to replace one.
+    pub(super) fn should_vote(&self, member: &Member) -> bool {
+        self.successor(member).map_or(!member.is_learner, |successor| successor.is_voter)
+    }
+
     /// True if the member is a learner that is meant to stay one.
     pub fn is_standby(&self, member: &Member) -> bool {
         let mut metrics = self.answers().flat_map(|answer| &answer.metrics);

@@ -60,13 +60,12 @@ fn has_lost_writes(survey: &Survey, member: &Member) -> bool {
 }
 
 fn consequence(survey: &Survey, member: &Member) -> (Severity, String) {
-    let is_voter = survey.successor(member).map_or(!member.is_learner, |it| it.is_voter);
     let (severity, why) = match survey.spare_voters() {
         _ if survey.is_standby(member) => (
             Severity::Warning,
             "a standby does not count towards the quorum, but its copy of the data is falling behind",
         ),
-        _ if !is_voter => (
+        _ if !survey.should_vote(member) => (
             Severity::Warning,
             "a learner does not count towards the quorum, but this one receives no data",
         ),

@@ -31,7 +31,8 @@ pub(super) fn recover_best(survey: &Survey) -> String {
     let named = survey.members.iter().filter(|member| !member.name.is_empty());
     let (compared, unknown): (Vec<_>, Vec<_>) = named.partition(|member| extent(member).is_some());
     let present = survey.members.iter().filter(|member| is_present(member)).count();
-    let Some(best) = best(survey).filter(|_| present == 1 || compared.len() >= present) else {
+    let can_choose = present == 1 || compared.len() >= present;
+    let (Some(best), true) = (best(survey), can_choose) else {
         return "run kvd recover on the member with the newest data. These members cannot be compared from \
                 here, so run kvd recover --check on each"
             .to_owned();

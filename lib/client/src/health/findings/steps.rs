@@ -62,13 +62,12 @@ pub(super) fn rebuild(survey: &Survey, founder: &str, command: &str) -> String {
         return format!("{first}, which prints the next steps");
     }
 
-    let is_voter =
-        |member: &Member| survey.successor(member).map_or(!member.is_learner, |it| it.is_voter);
     // Two voters are worse than one, so a sole voter becomes the standby.
-    let has_one_voter = survey.members.iter().filter(|member| is_voter(member)).count() == 1;
+    let has_one_voter =
+        survey.members.iter().filter(|member| survey.should_vote(member)).count() == 1;
     let others = survey.members.iter().filter(|it| !it.name.is_empty() && it.title() != founder);
     let (voters, standbys): (Vec<_>, Vec<_>) =
-        others.partition(|it| is_voter(it) && !has_one_voter);
+        others.partition(|it| survey.should_vote(it) && !has_one_voter);
     first + &then_join(&titles(&voters), &titles(&standbys))
 }
 
