@@ -80,6 +80,8 @@ fn a_replay_that_differs_from_the_recorded_revision_is_refused() {
         a = work_dir.spawn("a", "a", &a.address, "--config-file a/kvd.yaml");
         a.kvctl("put key first");
         a.kvctl("put key second");
+        // The proof of the first write applies this too, which must not reach the result.
+        a.kvctl(&format!("compaction {}", header(&a)["revision"]));
     }
     a.stop();
 
@@ -101,8 +103,11 @@ fn a_replay_that_differs_from_the_recorded_revision_is_refused() {
     assert!(restore("--list").unwrap().contains(" 1-3 "));
     let bumped = restore("--revision 3 --bump-revision --output bumped.db").unwrap();
     assert!(bumped.contains(&format!("has revision {}.", 2 * BUMP + 5)), "{bumped}");
-    for revision in [2, 3] {
+    for (revision, value) in [(2, "first"), (3, "second")] {
         let output = restore(&format!("--revision {revision} --output {revision}.db")).unwrap();
         assert!(output.contains(&format!(".db has revision {revision}.")), "{output}");
+        let file = work_dir.path().join(format!("{revision}.db"));
+        let export = a.kvctl(&format!("export key --from-backup {}", file.display()));
+        assert!(export.contains(value), "{export}");
     }
 }
