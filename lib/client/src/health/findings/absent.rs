@@ -150,16 +150,11 @@ pub(super) fn awaited(survey: &Survey) -> Vec<Finding> {
         "the cluster was restored or recovered, and still lacks {}",
         join_names(&names(|_| true))
     );
-    let (severity, why) = match machines.iter().any(|machine| machine.is_waiting) {
-        true => (
-            Severity::Warning,
-            "there are fewer copies of the data than before, and a damaged member of the old cluster cannot \
-             join by itself",
-        ),
-        false => (
-            Severity::Advice,
-            "there are fewer copies of the data than before; if that is intended, this clears after a week",
-        ),
+    let why = if machines.iter().any(|machine| machine.is_waiting) {
+        "there are fewer copies of the data than before, and a damaged member of the old cluster cannot \
+         join by itself"
+    } else {
+        "there are fewer copies of the data than before; if that is intended, this clears after a week"
     };
     let fix = if is_from_init(survey) {
         let token = at_voter(survey, &format!("member token create --uses {}", machines.len()));
@@ -170,5 +165,5 @@ pub(super) fn awaited(survey: &Survey) -> Vec<Finding> {
             at_voter(survey, "member add <NAME> --peer-urls <URL>")
         )
     };
-    vec![Finding::new(severity, what, why, fix)]
+    vec![Finding::new(Severity::Warning, what, why, fix)]
 }

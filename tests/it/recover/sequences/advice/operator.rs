@@ -61,8 +61,8 @@ impl Report {
 
 impl Finding {
     fn usable_remedies(&self) -> Vec<&Remedy> {
-        // Deleting old copies can wait.
-        if self.severity == "advice" && self.fix.contains(" rm ") {
+        // With nothing but advice, doctor reports that it has found no problems.
+        if self.severity == "advice" {
             return Vec::new();
         }
         let can_fill_in = |step: &Step| {
