@@ -18,7 +18,8 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use client::health::{
-    Diagnosis, KnownMember, Member, MemberAnswer, Survey, UnreachableEndpoint, without_scheme,
+    Diagnosis, KnownMember, Member, MemberAnswer, Stranger, Survey, UnreachableEndpoint,
+    without_scheme,
 };
 use client::transport;
 use futures_util::future::join_all;
@@ -186,12 +187,14 @@ async fn survey_endpoints(options: &Options) -> Result<Survey, Failure> {
         if survey.is_behind_proxy {
             list.members = members_behind_proxy(&seen.answers, cluster);
         }
+        let listed: Vec<u64> = list.members.iter().map(|member| member.id).collect();
         for member in list.members {
             let is_from_member = |answer: &&MemberAnswer| answer.header.member_id == member.id;
             let known = seen.answers.iter().find(is_from_member).cloned();
             searches.push(find_member(
                 options.clone(),
                 cluster,
+                listed.clone(),
                 member,
                 known,
                 seen.unreachable.clone(),
@@ -311,6 +314,7 @@ async fn members(
 async fn find_member(
     options: Options,
     cluster: u64,
+    listed: Vec<u64>,
     member: pb::Member,
     known: Option<MemberAnswer>,
     unreachable: Vec<UnreachableEndpoint>,
@@ -325,7 +329,7 @@ async fn find_member(
             {
                 let result = result?.and_then(|answer| match answer.header.member_id == id {
                     true => Ok(answer),
-                    false => Err(other_member(answer, cluster)),
+                    false => Err(other_member(answer, cluster, &listed)),
                 });
                 // An error replaces only the initial one, which has no endpoint.
                 if result.is_ok()
@@ -368,10 +372,13 @@ fn no_client_url() -> UnreachableEndpoint {
     UnreachableEndpoint { endpoint: String::new(), cause }
 }
 
-fn other_member(answer: MemberAnswer, cluster: u64) -> UnreachableEndpoint {
+fn other_member(answer: MemberAnswer, cluster: u64, listed: &[u64]) -> UnreachableEndpoint {
     let advice = "start it with --advertise-client-urls that are reachable from this machine";
     let cause = if answer.header.cluster_id == cluster {
-        Diagnosis::new("another member answers there", advice)
+        let is_unlisted = !listed.contains(&answer.header.member_id) && answer.status.leader == 0;
+        let stranger =
+            is_unlisted.then_some(Stranger::Unlisted { revision: answer.header.revision });
+        Diagnosis { stranger, ..Diagnosis::new("another member answers there", advice) }
     } else {
         Diagnosis::other_cluster(&answer.header)
     };

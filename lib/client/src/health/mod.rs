@@ -25,8 +25,8 @@ pub use repairs::{LastRepair, REPAIR_MEMORY_DAYS, Repairs};
 pub use sighting::{Age, Sighting};
 pub use summary::COLUMNS;
 pub use survey::{
-    ClockOffset, Contact, Diagnosis, Member, MemberAnswer, OwnMachine, Survey, TakeoverWait,
-    UnreachableEndpoint, without_scheme,
+    ClockOffset, Contact, Diagnosis, Member, MemberAnswer, OwnMachine, Stranger, Survey,
+    TakeoverWait, UnreachableEndpoint, without_scheme,
 };
 pub use vacancies::{AwaitedMachine, Successor};
 

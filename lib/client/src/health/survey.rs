@@ -124,10 +124,21 @@ pub struct Diagnosis {
     pub is_tls_failure: bool,
     /// True if kvd runs there, and waits to take over from etcd.
     pub is_takeover: bool,
-    /// If a member of another cluster answers there, its revision.
-    pub revision_of_other_cluster: Option<i64>,
+    pub stranger: Option<Stranger>,
     /// Set if kvd runs there, and waits for its replacement.
     pub damage: Option<Box<Damage>>,
+}
+
+/// A server that answers at a member's address, and has data of its own.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Stranger {
+    OfOtherCluster {
+        revision: i64,
+    },
+    /// It belongs to this cluster, but has no leader, because the member list lacks its ID.
+    Unlisted {
+        revision: i64,
+    },
 }
 
 /// How far a failed call has got.
@@ -150,7 +161,7 @@ impl Diagnosis {
             server_time: None,
             is_tls_failure: false,
             is_takeover: false,
-            revision_of_other_cluster: None,
+            stranger: None,
             damage: None,
         }
     }
@@ -161,7 +172,8 @@ impl Diagnosis {
         let reason = format!("a member of another cluster, {cluster_id:x}, answers there");
         let advice = "run kvctl doctor on that machine before you change any member, because it may \
                       have been restored or recovered; otherwise check the URLs that the member advertises";
-        Self { revision_of_other_cluster: Some(header.revision), ..Self::new(reason, advice) }
+        let stranger = Stranger::OfOtherCluster { revision: header.revision };
+        Self { stranger: Some(stranger), ..Self::new(reason, advice) }
     }
 }
 
@@ -312,6 +324,10 @@ impl Survey {
 }
 
 impl Member {
+    pub(super) fn stranger(&self) -> Option<Stranger> {
+        self.answer.as_ref().err()?.cause.stranger
+    }
+
     pub(super) fn damage(&self) -> Option<&Damage> {
         self.answer.as_ref().err()?.cause.damage.as_deref()
     }

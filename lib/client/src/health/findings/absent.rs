@@ -105,7 +105,7 @@ fn remedy(survey: &Survey, member: &Member, cause: &Diagnosis) -> String {
 
     match survey.spare_voters() {
         // That machine may have the newer data, so it must not simply be replaced.
-        _ if cause.revision_of_other_cluster.is_some() => first,
+        _ if cause.stranger.is_some() => first,
         None if survey.is_serving => "run kvctl status on a member's machine".to_owned(),
         // The members cannot be changed, and the finding about the leader has the way out.
         None if cause.damage.is_some() => {

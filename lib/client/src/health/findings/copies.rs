@@ -2,10 +2,10 @@
 
 use std::cmp::Reverse;
 
-use super::remedy::OR;
-use super::steps::{rebuild, replacement, save_and_stop, titles};
+use super::remedy::{OR, on};
+use super::steps::{rebuild, replacement, save_and_stop, service_command, titles};
 use super::{Finding, Severity, Topic, join_names};
-use crate::health::{Extent, Member, Survey};
+use crate::health::{Extent, Member, Stranger, Survey};
 
 /// `None` if the member does not answer, or is of a release that does not report it.
 pub(super) fn extent(member: &Member) -> Option<Extent> {
@@ -58,10 +58,14 @@ pub(super) fn recover_best(survey: &Survey) -> String {
     steps
 }
 
-/// Returns the revision of a member that has stopped because the others have lost writes; -1 if it is unknown.
+/// Returns the revision of a member that cannot follow the others because they have lost writes; -1 if it is unknown.
 pub(super) fn diverged_revision(survey: &Survey, member: &Member) -> Option<i64> {
     if member.answer.is_ok() {
         return None;
+    }
+    // Without a leader, the member list may simply be outdated.
+    if let (Some(Stranger::Unlisted { revision }), Some(_)) = (member.stranger(), survey.leader()) {
+        return Some(revision);
     }
     let metrics = survey.answers().flat_map(|answer| &answer.metrics);
     let mut reports = metrics.flat_map(|it| &it.diverged_peers);
@@ -79,9 +83,13 @@ pub(super) fn diverged(survey: &Survey) -> Vec<Finding> {
 fn choice(survey: &Survey, member: &Member, revision: i64) -> Finding {
     let title = member.title();
     let ours = survey.answers().map(|answer| answer.header.revision).max().unwrap_or(0);
-    let what = format!(
-        "{title} has stopped, because it has committed entries that the running members lack"
-    );
+    let still_runs = member.stranger().is_some();
+    let what = match still_runs {
+        true => format!("{title} runs under a member ID of which the cluster has no record"),
+        false => format!(
+            "{title} has stopped, because it has committed entries that the running members lack"
+        ),
+    };
     let comparison = match revision {
         ..0 => format!("kvd recover --check on {title} shows its revision"),
         _ => format!("{title} at revision {revision}"),
@@ -97,6 +105,10 @@ fn choice(survey: &Survey, member: &Member, revision: i64) -> Finding {
         rebuild(survey, &title, "kvd recover")
     );
     let steps = match survey.spare_voters() {
+        Some(_) if still_runs => {
+            let stop = on(&title, &service_command(survey, "stop"));
+            format!("run {stop}, then {}", replacement(survey, member))
+        }
         Some(_) => format!("run {}", replacement(survey, member)),
         None => recover_best(survey),
     };

@@ -2,7 +2,7 @@
 
 use base::text::humanize_duration;
 
-use super::remedy::OR;
+use super::remedy::{OR, on};
 use super::steps::{at_voter, is_from_init};
 use super::{Finding, Severity, Topic, join_names, network};
 use crate::health::{Member, MemberAnswer, Survey, UnreachableEndpoint};
@@ -49,8 +49,9 @@ pub(super) fn cut_off(survey: &Survey) -> Vec<Finding> {
         let fix = format!(
             "check that it reaches {} and the other members at their peer URLs, which '\0kvctl \
              member list\0' shows, and that no firewall keeps them from reaching it; see the members' logs \
-             for the errors",
-            leader.title()
+             for the errors. {OR}If the network works, run {}",
+            leader.title(),
+            on(&leader.title(), "kvctl doctor")
         );
         let finding = Finding::new(Severity::Urgent, what, why, fix);
         let is_unexplained = answer.status.leader == 0 && network::lost_address(answer).is_none();

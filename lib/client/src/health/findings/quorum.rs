@@ -5,7 +5,7 @@ use super::remedy::{OR, on, on_each};
 use super::steps::{is_from_init, service_command, titles};
 use super::{Finding, Severity, Topic, join_names, network};
 use crate::health::damage::rebuilds;
-use crate::health::{Member, MemberAnswer, Survey};
+use crate::health::{Member, MemberAnswer, Stranger, Survey};
 
 pub(super) fn no_leader(survey: &Survey) -> Vec<Finding> {
     let has_leader = survey.answers().any(|answer| answer.status.leader != 0);
@@ -42,9 +42,9 @@ pub(super) fn no_leader(survey: &Survey) -> Vec<Finding> {
 fn rebuilt_machine(survey: &Survey) -> Option<&Member> {
     let revisions = survey.members.iter().filter_map(extent).map(|extent| extent.revision);
     let own = revisions.chain(survey.answers().map(|answer| answer.header.revision)).max()?;
-    survey.members.iter().find(|member| {
-        let other = member.answer.as_ref().err().and_then(|it| it.cause.revision_of_other_cluster);
-        other.is_some_and(|other| rebuilds(other) > rebuilds(own))
+    survey.members.iter().find(|member| match member.stranger() {
+        Some(Stranger::OfOtherCluster { revision }) => rebuilds(revision) > rebuilds(own),
+        _ => false,
     })
 }
 

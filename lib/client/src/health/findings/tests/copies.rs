@@ -1,7 +1,7 @@
 //! Tests which copy of the data a remedy keeps.
 
 use super::*;
-use crate::health::{Damage, Extent, Successor};
+use crate::health::{Damage, Extent, Stranger, Successor};
 
 #[derive(Clone, Copy, Debug)]
 enum Data {
@@ -89,6 +89,20 @@ fn of_two_versions_of_the_data_the_one_with_more_writes_comes_first() {
         assert_eq!(machines_to_recover(&findings), ["n3"]);
         assert!(findings[0].fix.starts_with(&format!("To keep {first}")), "{}", findings[0].fix);
     }
+}
+
+#[test]
+fn a_member_that_the_cluster_has_forgotten_is_not_simply_replaced() {
+    let mut survey = cluster();
+    make_unreachable(&mut survey, 2, "another member answers there");
+    let cause = &mut survey.members[2].answer.as_mut().unwrap_err().cause;
+    cause.stranger = Some(Stranger::Unlisted { revision: 701 });
+
+    let [finding] = survey.findings().try_into().unwrap();
+    assert!(finding.fix.starts_with("To keep the data of n3"), "{}", finding.fix);
+    let first_step_of_replacement = &finding.remedies[1].commands[0];
+    assert!(first_step_of_replacement.command.starts_with("systemctl stop"), "{}", finding.fix);
+    assert_eq!(first_step_of_replacement.machine.as_deref(), Some("n3"));
 }
 
 #[test]
