@@ -4,14 +4,14 @@ use harness::has_programs;
 
 use crate::machine::run_on_own_machine;
 
-/// Functions for three members without TLS. Member N has the ports 2N79 and 2N80 at the host `$host`.
+/// Functions for three members. Member N has the ports 2N79 and 2N80 at the host `$host`.
 const THREE_MEMBERS: &str = r#"
-host=127.0.0.1
+scheme=http host=127.0.0.1
 run() {
-  kvd --name m$1 --data-dir /mnt/m$1 --initial-advertise-peer-urls http://$host:2${1}80 \
-    --listen-peer-urls http://0.0.0.0:2${1}80 --listen-client-urls http://127.0.0.1:2${1}79 \
+  kvd --name m$1 --data-dir /mnt/m$1 --initial-advertise-peer-urls $scheme://$host:2${1}80 \
+    --listen-peer-urls $scheme://0.0.0.0:2${1}80 --listen-client-urls http://127.0.0.1:2${1}79 \
     --advertise-client-urls http://127.0.0.1:2${1}79 "${@:2}" \
-    --initial-cluster m1=http://$host:2180,m2=http://$host:2280,m3=http://$host:2380 &>>m$1.log &
+    --initial-cluster m1=$scheme://$host:2180,m2=$scheme://$host:2280,m3=$scheme://$host:2380 &>>m$1.log &
   pids[$1]=$!
 }
 at() { kvctl --endpoints 127.0.0.1:2${1}79 --command-timeout 2s "${@:2}"; }
@@ -36,6 +36,31 @@ for n in 1 2 3; do run $n; done
 for n in 1 2 3; do eventually serves $n; done
 "#;
     run_on_own_machine(&format!("{THREE_MEMBERS}{script}"));
+}
+
+/// With another source after `dns` in nsswitch.conf, a dead name server gives the same error as this.
+#[test]
+fn members_with_names_in_their_certificates_start_while_the_names_are_unknown() {
+    let script = r#"
+new='openssl req -x509 -newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes'
+$new -subj /CN=ca -keyout ca.key -out ca.crt
+$new -subj /CN=pi -CA ca.crt -CAkey ca.key -addext basicConstraints=CA:FALSE -addext subjectAltName=DNS:pi.lan \
+  -keyout pi.key -out pi.crt
+tls='--peer-cert-file pi.crt --peer-key-file pi.key --peer-trusted-ca-file ca.crt --peer-client-cert-auth'
+scheme=https host=pi.lan
+echo 'hosts: files' >/etc/nsswitch.conf
+echo '127.0.0.1 pi.lan' >/etc/hosts
+for n in 1 2; do run $n $tls; done
+for n in 1 2; do eventually serves $n; eventually grep -qs pi.lan /mnt/m$n/member/addresses.json; done
+kill -9 "${pids[@]}"; wait
+
+echo '127.0.0.1 localhost' >/etc/hosts
+for n in 1 2; do run $n $tls; done
+eventually serves 1
+"#;
+    if has_programs(&["openssl"]) {
+        run_on_own_machine(&format!("{THREE_MEMBERS}{script}"));
+    }
 }
 
 #[test]

@@ -62,13 +62,6 @@ pub async fn resolve(host: &str, port: u16) -> io::Result<Vec<SocketAddr>> {
     Ok(addresses)
 }
 
-/// True if the last lookup got the answer that the host does not exist, rather than no answer.
-pub fn is_unknown(host: &str) -> bool {
-    // The texts of EAI_AGAIN in glibc and in musl. The standard library does not pass on the code.
-    let is_temporary = |why: &str| why.contains("Temporary failure") || why.contains("Try again");
-    with_host(host, |it| it.failure.as_deref().is_some_and(|why| !is_temporary(why)))
-}
-
 fn with_host<T>(host: &str, access: impl FnOnce(&mut Host) -> T) -> T {
     access(lock(&HOSTS).entry(host.to_owned()).or_default())
 }

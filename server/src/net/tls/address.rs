@@ -47,10 +47,10 @@ async fn has_address(hosts: &[String], address: IpAddr) -> bool {
     false
 }
 
-/// A name that was deleted matches no address, not even its last one.
+/// A deleted name keeps its last address, because the C library may report a dead name server in the same way.
 async fn resolves_to(host: &str, address: IpAddr) -> bool {
     let found = resolver::resolve(host, 0).await.unwrap_or_default();
-    !resolver::is_unknown(host) && found.iter().any(|it| it.ip().to_canonical() == address)
+    found.iter().any(|it| it.ip().to_canonical() == address)
 }
 
 /// Here a wildcard stands for any number of labels.
