@@ -67,8 +67,8 @@ thresholds! {
     append_bytes: 512 * KIB, KIB..=8 * KIB;
     /// Bytes of such a message from which on a follower keeps the entries in the buffer that received them.
     shared_append_bytes: 32 * KIB, 1..=KIB;
-    /// Bytes of such messages that wait for a follower's disk. openraft limits only their number.
-    unanswered_append_bytes: 32 * MIB, 8 * KIB..=32 * KIB;
+    /// Bytes of such messages that wait for a follower's disk.
+    unanswered_append_bytes: 32 * MIB, 32 * KIB..=256 * KIB;
     /// Bytes of proposals that a member forwards to the leader in one message.
     forward_bytes: MIB, 1..=KIB;
 

@@ -15,9 +15,10 @@ use tokio::time::Instant;
 use tokio_stream::{Stream, StreamExt as _};
 use tonic::{Request, Response, Status, Streaming};
 
+use super::append_window::AppendWindow;
 use super::install::Installer;
 use super::pool::{LOST_LOG, LocalIdentity, PeerPool, REMOVED};
-use super::{append_window, snapshot_transfer, wire};
+use super::{snapshot_transfer, wire};
 use crate::lease::{self, PendingLeaseRequest};
 use crate::raft::context::RaftContext;
 use crate::raft::guards::corruption;
@@ -51,6 +52,7 @@ pub struct PeerService {
     /// Numbers the snapshot files that are received.
     received: Arc<AtomicU64>,
     log_check: LogCheck,
+    append_window: AppendWindow,
     /// Time until which requests for votes wait, except those of a leadership transfer.
     votes_from: Instant,
     /// True if the process is about to end.
@@ -99,6 +101,7 @@ impl PeerService {
             leases,
             received,
             log_check,
+            append_window: AppendWindow::new(),
             votes_from,
             is_stopping,
         }
@@ -238,10 +241,13 @@ impl peer_server::Peer for PeerService {
         let (term, error_slot) = (Arc::<AtomicU64>::default(), Arc::<Mutex<_>>::default());
         let requests =
             requests(self.clone(), request.into_inner(), term.clone(), error_slot.clone());
-        let (requests, mut unanswered) = append_window::limit(requests);
+        let raft = self.raft.clone();
+        let append = move |request| {
+            let raft = raft.clone();
+            async move { raft.append_entries(request).await }
+        };
         let liveness = self.context.liveness.clone();
-        let answers = self.raft.stream_append(requests).map(move |result| {
-            unanswered.remove_oldest();
+        let answers = self.append_window.clone().pipeline(requests, append).map(move |result| {
             let result = result.map_err(stopped)?;
             if !matches!(result, Err(AppendError::HigherVote(_))) {
                 liveness.record_message(term.load(Ordering::Relaxed));
