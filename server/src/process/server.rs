@@ -51,8 +51,8 @@ use crate::{limits, memory, stop};
 const STOP_WRITES_WAIT_MAX: Duration = Duration::from_secs(1);
 /// Time for the last copy of the WAL to the backups. Docker kills a container 10 s after SIGTERM.
 const STOP_BACKUP_WAIT_MAX: Duration = Duration::from_secs(5);
-/// Clean shutdown: time limit for the transfer of leadership.
-const LEADER_TRANSFER_TIMEOUT: Duration = Duration::from_millis(500);
+/// Clean shutdown: time limit for the transfer of leadership, which takes up to four syncs of a slow card.
+const LEADER_TRANSFER_TIMEOUT: Duration = Duration::from_millis(2500);
 /// Connections of other members. Each member has a few.
 const PEER_CONNECTIONS_MAX: usize = 256;
 /// Requests of damaged members that wait for their turn.

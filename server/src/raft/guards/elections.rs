@@ -1,7 +1,7 @@
 //! Decides when this member may campaign, and to which candidate it grants its pre-vote.
 //!
 //! openraft begins each campaign with a pre-vote. It begins another campaign after its election
-//! timeout, even if answers may still arrive. Two rules hold it back:
+//! timeout, even if answers may still arrive. Three rules hold it back:
 //!
 //! - **One candidate at a time.** Two members that campaign within a round trip grant each other
 //!   their pre-votes and then vote for themselves, and there is no leader for another election
@@ -12,6 +12,8 @@
 //!   granted. It does not campaign in the next term while votes of its own term may still arrive. A
 //!   voter gives the candidate time to lead after its vote was sent. Candidates that refused each
 //!   other wait for a random time, which is longer where syncs are slow.
+//! - **A leader's successor goes first.** It has to sync its own vote before it asks for the others,
+//!   so after a transfer is announced, they give it time.
 //!
 //! A member that may not campaign tries again later. So these rules decide when a leader is
 //! elected, and never which votes count.
@@ -23,6 +25,7 @@ use openraft::alias::LogIdOf;
 use proto::peer;
 use proto::peer::peer_client::PeerClient;
 use store::mutants::{Bug, injected};
+use tokio::sync::Notify;
 
 use crate::raft::node::{RaftNode, read_state};
 use crate::raft::peer::channel::PeerChannel;
@@ -50,6 +53,9 @@ pub struct Elections {
     pre_vote_timeout: Duration,
     /// Maximum time from a granted vote to the candidate's first message as the leader.
     leader_timeout: Duration,
+    /// Maximum time from the announcement of a transfer to the successor's request for votes.
+    successor_timeout: Duration,
+    successor_failed: Notify,
     /// Time before which this member does not campaign.
     first_campaign: Instant,
     state: Mutex<ElectionState>,
@@ -67,6 +73,8 @@ struct ElectionState {
     requests: usize,
     /// The newest term in which this member voted for another one, and when it answered.
     granted_vote: Option<(u64, Instant)>,
+    /// The last term whose leader has announced a transfer to another member, and when.
+    transfer: Option<(u64, Instant)>,
 }
 
 /// The last time that this member asked for pre-votes.
@@ -96,6 +104,8 @@ impl Elections {
             has_pre_vote,
             pre_vote_timeout: election_timeout / 5,
             leader_timeout: election_timeout * 4 / 10,
+            successor_timeout: election_timeout * 3 / 2,
+            successor_failed: Notify::new(),
             first_campaign: Instant::now(),
             state: Mutex::default(),
             raft: OnceLock::new(),
@@ -125,10 +135,13 @@ impl Elections {
         let voted = state.granted_vote.is_some_and(|(vote_term, at)| {
             vote_term + 1 == term && at.elapsed() < self.leader_timeout
         });
+        let waits_for_successor = state.transfer.is_some_and(|(old_term, at)| {
+            old_term + 1 == term && at.elapsed() < self.successor_timeout
+        });
         let is_early = now < self.first_campaign;
         let waits_for_votes =
             (is_candidate || voted || state.requests > 0) && !injected(Bug::GivesUpSlowVotes);
-        let allowed = !is_early && !has_granted && !waits_for_votes;
+        let allowed = !is_early && !has_granted && !waits_for_votes && !waits_for_successor;
         if allowed {
             state.own_pre_vote_round = Some(PreVoteRound { term, last, at: now });
         }
@@ -187,6 +200,22 @@ impl Elections {
     pub fn vote(&self, term: u64) -> VoteRequest<'_> {
         self.state().requests += 1;
         VoteRequest { elections: self, term }
+    }
+
+    /// Records that the leader of `term` is handing over to a member other than this one.
+    pub fn expect_successor(&self, term: u64) {
+        self.state().transfer = Some((term, Instant::now()));
+    }
+
+    /// Records that the member to which this leader is handing over cannot be reached, or has refused.
+    pub fn give_up_on_successor(&self) {
+        self.state().transfer = None;
+        self.successor_failed.notify_waiters();
+    }
+
+    /// Completes at the next call of [`Self::give_up_on_successor`], even if that precedes its first poll.
+    pub fn successor_failure(&self) -> impl Future<Output = ()> {
+        self.successor_failed.notified()
     }
 
     fn is_pre_vote_valid(&self, since: Instant) -> bool {
@@ -322,6 +351,20 @@ mod tests {
             !candidate.may_request_pre_votes(5, at(2, 7)),
             "the refusal was in the term before"
         );
+    }
+
+    #[test]
+    fn a_member_does_not_campaign_against_the_successor() {
+        let voter = elections(9);
+        voter.expect_successor(3);
+        assert!(!voter.may_request_pre_votes(4, at(3, 7)));
+        assert!(voter.may_request_pre_votes(5, at(3, 7)), "term 4 has begun");
+        voter.give_up_on_successor();
+        assert!(voter.may_request_pre_votes(4, at(3, 7)));
+
+        let voter = Elections::new(9, Duration::ZERO, true);
+        voter.expect_successor(3);
+        assert!(voter.may_request_pre_votes(4, at(3, 7)), "the successor did not campaign in time");
     }
 
     #[test]

@@ -4,17 +4,23 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use openraft::async_runtime::watch::WatchReceiver;
+use openraft::errors::Fatal;
 use openraft::metrics::RaftMetrics;
+use openraft::raft::{TransferLeaderRequest, TransferLeaderResponse};
 
 use super::progress::{has_reached, is_up_to_date, match_index, wait_until};
 use crate::consensus::Unavailable;
 use crate::raft::context::RaftContext;
+use crate::raft::log::Log;
 use crate::raft::node::{RaftNode, read_state};
 use crate::raft::peer::pool::PeerPool;
 use crate::raft::peer::probe;
 use crate::raft::proposals::requests::AdminError;
-use crate::raft::types::Types;
+use crate::raft::types::{Types, openraft_log_id};
 use crate::telemetry::metrics::METRICS;
+
+/// Election timeouts that a transfer may take. It needs up to four syncs, one after the other.
+const TRANSFER_TIMEOUTS: u32 = 4;
 
 /// Transfers leadership to `to`. Returns once `to` leads.
 pub async fn move_leader(
@@ -98,14 +104,14 @@ pub async fn transfer_to_any(raft: &RaftNode, context: &RaftContext) -> Result<(
     let best = successor(&raft.metrics().borrow_watched(), context, i32::MIN);
     let Some(to) = best else { return Ok(()) };
     // Any other leader will do.
-    transfer(raft, context, to, |leader| ![0, context.member_id].contains(&leader)).await
+    transfer(raft, context, to, |leader| leader != context.member_id).await
 }
 
 async fn transfer(
     raft: &RaftNode,
     context: &RaftContext,
     to: u64,
-    is_done: impl Fn(u64) -> bool,
+    is_wanted: impl Fn(u64) -> bool,
 ) -> Result<(), AdminError> {
     let stopped = |_| AdminError::Unavailable(Unavailable::Stopped);
     let timeout: Duration = 2 * context.election_timeout;
@@ -118,16 +124,51 @@ async fn transfer(
     if is_voter.await != Some(true) {
         return Err(AdminError::BadTransferee);
     }
+    let old = context.status();
+    if old.leader != context.member_id {
+        return Err(AdminError::NotLeader);
+    }
+
+    let successor_failure = context.elections.successor_failure();
+    context.elections.expect_successor(old.term);
     raft.trigger().transfer_leader(to).await.map_err(stopped)?;
     drop(membership_guard);
     let _transferee = TransfereeGauge::set(to);
+
     let mut status = context.status.clone();
-    let transferred = status.wait_for(|status| is_done(status.leader));
-    match tokio::time::timeout(timeout, transferred).await {
-        Ok(Ok(_)) => Ok(()),
-        Ok(Err(_)) => Err(AdminError::Unavailable(Unavailable::Stopped)),
-        Err(_) => Err(AdminError::TransferTimeout),
+    tokio::select! {
+        biased;
+        elected = status.wait_for(|new| new.term > old.term && new.leader != 0) => match elected {
+            Ok(new) if is_wanted(new.leader) => Ok(()),
+            Ok(_) => Err(AdminError::TransferTimeout),
+            Err(_) => Err(AdminError::Unavailable(Unavailable::Stopped)),
+        },
+        () = successor_failure => Err(AdminError::TransferTimeout),
+        () = tokio::time::sleep(TRANSFER_TIMEOUTS * context.election_timeout) => Err(AdminError::TransferTimeout),
     }
+}
+
+/// Acts on the leader's announcement of a transfer: the successor campaigns, and the others wait for it.
+pub async fn follow(
+    raft: &RaftNode,
+    context: &RaftContext,
+    log: &Log,
+    mut request: TransferLeaderRequest<Types>,
+) -> Result<TransferLeaderResponse<Types>, Fatal<Types>> {
+    let from = *request.from_leader();
+    if *request.to_node_id() != context.member_id {
+        context.elections.expect_successor(from.leader_id.term);
+        return raft.handle_transfer_leader(request).await;
+    }
+
+    // openraft would wait until the leader's last entry is synced, and give up sooner than a slow card can do
+    // that. Having the entry is enough, because the WAL syncs it before or together with this member's vote.
+    let last = request.last_log_id().copied();
+    if wait_until(raft, context.election_timeout / 2, |_| openraft_log_id(log.last()) >= last).await
+    {
+        request = TransferLeaderRequest::new(from, context.member_id, None);
+    }
+    raft.handle_transfer_leader(request).await
 }
 
 /// Reports the target of a transfer until it is dropped, also if the client cancels its call.

@@ -352,10 +352,13 @@ impl RaftNetworkV2<Types> for PeerLink {
         option: RPCOption,
     ) -> Result<TransferLeaderResponse<Types>, RPCError<Types>> {
         let call = self.vote.client.transfer_leader(wire::transfer(self.vote.identity(), &request));
-        // The next leader answers only when its log is synced up to the old leader's last entry.
+        // The next leader answers only when it has the old leader's last entry.
         let timeout = option.hard_ttl().max(TRANSFER_ANSWER_TIMEOUT);
-        let answer = with_timeout(timeout, call).await.map_err(|e| to_rpc_error(&e))?;
-        Ok(wire::to_transferred(answer, &request))
+        let answer = with_timeout(timeout, call).await.map(|it| wire::to_transferred(it, &request));
+        if *request.to_node_id() == self.vote.to && !matches!(answer, Ok(Ok(()))) {
+            self.elections.give_up_on_successor();
+        }
+        answer.map_err(|error| to_rpc_error(&error))
     }
 
     fn backoff(&self) -> Option<Backoff> {

@@ -24,7 +24,7 @@ use crate::raft::context::RaftContext;
 use crate::raft::guards::corruption;
 use crate::raft::guards::incarnation::COPIED_DATA_DIR;
 use crate::raft::guards::log_check::{Contradiction, LogCheck};
-use crate::raft::membership::change;
+use crate::raft::membership::{change, transfer};
 use crate::raft::node::{RaftNode, read_state};
 use crate::raft::proposals::forward;
 use crate::raft::read::confirmation::{self, Requester};
@@ -324,7 +324,9 @@ impl peer_server::Peer for PeerService {
         let mut message = request.into_inner();
         self.check(message.identity.take())?;
         let request = wire::to_transfer(message).map_err(malformed)?;
-        let response = self.raft.handle_transfer_leader(request).await.map_err(stopped)?;
+        let response = transfer::follow(&self.raft, &self.context, self.log_check.log(), request)
+            .await
+            .map_err(stopped)?;
         Ok(Response::new(wire::transferred(&response)))
     }
 
