@@ -6,7 +6,6 @@ use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
 use anyhow::Context as _;
-use base::panics::lock;
 use openraft::async_runtime::watch::WatchReceiver as _;
 use openraft::metrics::RaftServerMetrics;
 use openraft::vote::leader_id_std::CommittedLeaderId;
@@ -14,8 +13,7 @@ use tokio::sync::{mpsc, oneshot, watch};
 use tokio::time::Sleep;
 
 use super::context::RaftContext;
-use super::guards::leader::SlowLeaderDetector;
-use super::log::Log;
+use super::membership::handover::Handover;
 use super::membership::{change, transfer};
 use super::node::RaftNode;
 use super::peer::pool::PeerPool;
@@ -32,16 +30,10 @@ use crate::{observer, ticks};
 /// Messages of the gRPC runtimes that are served together.
 const BATCHES_MAX: usize = 64;
 
-/// Election timeouts between two transfers to a higher priority. A transfer that fails costs an election,
-/// so the cluster must get time to serve before the next one.
-const PRIORITY_PAUSE_TIMEOUTS: u32 = 10;
-
 /// The loop of the raft thread.
 pub struct RaftDriver {
     pub raft: RaftNode,
-    pub log: Log,
-    pub slow_leader_detector: SlowLeaderDetector,
-    pub last_priority_transfer: Option<Instant>,
+    pub handover: Handover,
     pub context: RaftContext,
     pub pool: PeerPool,
     pub forwarded: Arc<ForwardedProposals>,
@@ -119,6 +111,7 @@ impl RaftDriver {
                     // Read before the tick, which then handles whatever has settled the member.
                     let was_settled = self.is_settled();
                     self.tick(tick.deadline().elapsed() > interval).await?;
+                    self.handover.tick(interval);
                     tick.as_mut().reset(self.next_tick(interval, was_settled));
                 }
                 Ok(()) = purge.changed() => {
@@ -253,8 +246,6 @@ impl RaftDriver {
         self.check_running()?;
         self.refresh_leader().await?;
         self.promote_next();
-        self.transfer_if_disk_is_slow();
-        self.transfer_to_higher_priority();
         Ok(())
     }
 
@@ -266,43 +257,6 @@ impl RaftDriver {
         state.map_err(|fatal| anyhow::anyhow!("consensus stopped: {fatal}"))?;
         self.forwarded.sweep();
         Ok(())
-    }
-
-    /// Transfers leadership to another member if this one leads and its disk lags behind the
-    /// commits.
-    fn transfer_if_disk_is_slow(&mut self) {
-        if self.context.status().leader != self.context.member_id {
-            return self.slow_leader_detector.reset();
-        }
-        let metrics = self.raft.data_metrics();
-        let committed = metrics.borrow_watched().cluster_committed.map_or(0, |id| id.index + 1);
-        if self.slow_leader_detector.add_sample(self.log.flushed(), committed) {
-            tracing::warn!(
-                "this member's disk is slower than that of the other members; transferring the \
-                 leadership"
-            );
-            *lock(&self.context.disk_lagged_at) = Some(Instant::now());
-            let (raft, context) = (self.raft.clone(), self.context.clone());
-            tokio::spawn(async move { transfer::transfer_to_any(&raft, &context).await });
-        }
-    }
-
-    /// Transfers leadership if this member leads, and a voter with a higher priority can.
-    fn transfer_to_higher_priority(&mut self) {
-        let pause = PRIORITY_PAUSE_TIMEOUTS * self.context.election_timeout;
-        if self.context.status().leader != self.context.member_id
-            || self.last_priority_transfer.is_some_and(|at| at.elapsed() < pause)
-        {
-            return;
-        }
-        if let Some(id) = transfer::preferred_leader(&self.raft, &self.context) {
-            self.last_priority_transfer = Some(Instant::now());
-            let (raft, context, pool) =
-                (self.raft.clone(), self.context.clone(), self.pool.clone());
-            tokio::spawn(async move {
-                transfer::transfer_to_preferred(&raft, &context, &pool, id).await
-            });
-        }
     }
 
     /// Determines the current leader, and submits the proposals that waited for one.

@@ -13,11 +13,12 @@ use super::context::RaftContext;
 use super::driver::{DriverInputs, RaftDriver};
 use super::guards::corruption::{self, CorruptionCheckOptions};
 use super::guards::elections::Elections;
-use super::guards::leader::{LeaderLiveness, SlowLeaderDetector};
+use super::guards::leader::LeaderLiveness;
 use super::guards::log_check::LogCheck;
 use super::lease_consensus::RaftLeaseConsensus;
 use super::log::Log;
 use super::log_cache;
+use super::membership::handover::Handover;
 use super::membership::request::Node;
 use super::node::RaftNode;
 use super::peer::channel::MovedTo;
@@ -176,10 +177,8 @@ pub async fn start(start: Start, stop: watch::Receiver<bool>) -> anyhow::Result<
     };
     let reads = read_index.spawn();
     let driver = RaftDriver {
+        handover: Handover::new(&raft, &context, &pool, log),
         raft,
-        log,
-        slow_leader_detector: SlowLeaderDetector::default(),
-        last_priority_transfer: None,
         context,
         pool,
         forwarded: start.forwarded,

@@ -1,4 +1,4 @@
-//! Detects a leader that is lost, or whose disk is too slow.
+//! Detects a leader that is lost.
 
 use std::sync::Mutex;
 use std::time::{Duration, Instant};
@@ -118,41 +118,6 @@ impl LeaderLiveness {
     }
 }
 
-/// Number of samples that are kept. There is one per heartbeat interval.
-const SAMPLES: u32 = 30;
-/// Number of samples that must show the leader behind. A stall of an SD card is shorter.
-const BEHIND_MIN: u32 = 20;
-
-/// Detects a leader whose disk cannot keep up with those of the other members, so that it transfers
-/// its leadership.
-///
-/// A quorum commits without the leader's own disk, so a slow one does not slow the cluster down at
-/// once; but a stall of the leader delays every client.
-#[derive(Debug, Default)]
-pub struct SlowLeaderDetector {
-    /// The last samples, one bit each: 1 if the leader's log was behind the commits.
-    behind: u32,
-}
-
-impl SlowLeaderDetector {
-    /// Adds a sample: the index up to which this leader's log is synced, and the cluster's commit
-    /// index. Returns true if another member should lead, and then begins with no samples.
-    pub fn add_sample(&mut self, flushed: u64, committed: u64) -> bool {
-        let mask = (1 << SAMPLES) - 1;
-        self.behind = (self.behind << 1 | u32::from(flushed < committed)) & mask;
-        let lags = self.behind.count_ones() >= BEHIND_MIN;
-        if lags {
-            self.behind = 0;
-        }
-        lags
-    }
-
-    /// Forgets all samples. Called while this member does not lead.
-    pub fn reset(&mut self) {
-        self.behind = 0;
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -168,23 +133,5 @@ mod tests {
         let withheld: Vec<u32> = (0..10).filter(|seconds| withholds(3, *seconds)).collect();
         assert_eq!(withheld, [2, 3, 6, 7]);
         assert!(!withholds(4, 2), "each term begins with heartbeats");
-    }
-
-    #[test]
-    fn a_leader_that_mostly_lags_behind_commits_is_slow() {
-        let mut detector = SlowLeaderDetector::default();
-        let results =
-            (0..28).map(|sample| detector.add_sample(if sample % 4 == 0 { 9 } else { 5 }, 9));
-        assert_eq!(results.filter(|lags| *lags).count(), 1);
-    }
-
-    #[test]
-    fn a_short_stall_or_an_idle_cluster_is_not_slow() {
-        let mut detector = SlowLeaderDetector::default();
-        assert!((0..19).all(|_| !detector.add_sample(5, 9)));
-        detector.reset();
-        assert!(
-            (0..100).all(|sample| !detector.add_sample(9, if sample % 2 == 0 { 9 } else { 10 }))
-        );
     }
 }

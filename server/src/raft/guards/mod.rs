@@ -5,3 +5,4 @@ pub mod elections;
 pub mod incarnation;
 pub mod leader;
 pub mod log_check;
+pub mod slow_disk;

@@ -7,6 +7,7 @@ use openraft::async_runtime::watch::WatchReceiver;
 use openraft::metrics::RaftMetrics;
 
 use crate::raft::context::RaftContext;
+use crate::raft::guards::slow_disk::LogProgress;
 use crate::raft::node::RaftNode;
 use crate::raft::types::Types;
 
@@ -42,7 +43,23 @@ pub fn has_reached(metrics: &RaftMetrics<Types>, id: u64, before: &RaftMetrics<T
     match_index(metrics, id) >= before.last_applied.map(|applied| applied.index + 1)
 }
 
-/// Waits until the leader's metrics meet a condition. Returns false after the timeout.
+/// Compares a disk that has synced the log up to `synced` with the majority.
+pub fn log_progress(metrics: &RaftMetrics<Types>, synced: u64) -> LogProgress {
+    let last = metrics.last_log_index.map_or(0, |index| index + 1);
+    let committed = metrics.cluster_committed.map_or(0, |id| id.index + 1);
+    LogProgress { last, committed, synced }
+}
+
+/// True if a follower has synced an entry of this term, and its disk does not lag.
+pub fn keeps_up(metrics: &RaftMetrics<Types>, id: u64) -> bool {
+    let synced = metrics.replication.as_ref().and_then(|members| *members.get(&id)?);
+    synced.is_some_and(|synced| {
+        *synced.leader_id == metrics.vote.leader_id.term
+            && !log_progress(metrics, synced.index + 1).is_lagging()
+    })
+}
+
+/// Waits until this member's metrics meet a condition. Returns false after the timeout.
 pub async fn wait_until(
     raft: &RaftNode,
     timeout: Duration,

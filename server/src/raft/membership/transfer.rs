@@ -8,7 +8,7 @@ use openraft::errors::Fatal;
 use openraft::metrics::RaftMetrics;
 use openraft::raft::{TransferLeaderRequest, TransferLeaderResponse};
 
-use super::progress::{has_reached, is_up_to_date, match_index, wait_until};
+use super::progress::{is_up_to_date, keeps_up, match_index, wait_until};
 use crate::consensus::Unavailable;
 use crate::raft::context::RaftContext;
 use crate::raft::log::Log;
@@ -68,7 +68,7 @@ pub fn preferred_leader(raft: &RaftNode, context: &RaftContext) -> Option<u64> {
     let has_applied_own_entry =
         metrics.last_applied.is_some_and(|id| *id.leader_id == metrics.vote.leader_id.term);
     successor(&metrics, context, context.reported_priority() + 1)
-        .filter(|id| has_applied_own_entry && has_reached(&metrics, *id, &metrics))
+        .filter(|id| has_applied_own_entry && keeps_up(&metrics, *id))
 }
 
 /// Transfers leadership to the [`preferred_leader`], unless that has begun to stop since its last probe. It
@@ -78,7 +78,7 @@ pub async fn transfer_to_preferred(
     context: &RaftContext,
     pool: &PeerPool,
     to: u64,
-) {
+) -> Result<(), AdminError> {
     let answer = probe::probe(context, pool, to).await;
     if answer.is_ok_and(|answer| answer.leader_priority > context.reported_priority()) {
         let why = match context.reported_priority() {
@@ -90,9 +90,9 @@ pub async fn transfer_to_preferred(
             _ => "has a higher --leader-priority",
         };
         tracing::info!("member {to:x} {why}; transferring the leadership");
-        // The driver tries again.
-        let _ = move_leader(raft, context, to).await;
+        move_leader(raft, context, to).await?;
     }
+    Ok(())
 }
 
 /// Transfers leadership to the best other voter. Does nothing if this member does not lead, or if no

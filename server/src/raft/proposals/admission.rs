@@ -50,6 +50,8 @@ pub struct AdmissionControl {
     /// Bytes of the proposals of this member's clients that have no result yet.
     waiting_bytes: AtomicUsize,
     window: &'static Budget,
+    /// Each proposal that waits for its turn holds a clone.
+    delayed: Arc<()>,
     /// Updated by the maintenance thread.
     pub disk: DiskGauge,
 }
@@ -87,6 +89,7 @@ impl AdmissionControl {
             timeout,
             waiting_bytes,
             window,
+            delayed: Arc::default(),
             disk,
         }
     }
@@ -94,6 +97,11 @@ impl AdmissionControl {
     /// Bytes of the proposals from this member's clients that have no result yet.
     pub fn waiting_bytes(&self) -> u64 {
         self.waiting_bytes.load(Ordering::Relaxed) as u64
+    }
+
+    /// True while a proposal waits for room in the window, or for a checkpoint.
+    pub fn is_delaying(&self) -> bool {
+        Arc::strong_count(&self.delayed) > 1
     }
 
     /// Counts a proposal of one of this member's clients, unless it is too large.
@@ -126,6 +134,7 @@ impl AdmissionControl {
         let (place, bytes) = (self.window.reservation(), bytes + PROPOSAL_OVERHEAD_BYTES);
         if place.try_grow(bytes).is_err() || self.is_above(percent) {
             let turn = async {
+                let _delayed = self.delayed.clone();
                 place.grow(bytes).await;
                 let mut rounds = self.store_handle.rounds();
                 while self.is_above(percent) && rounds.changed().await.is_ok() {
