@@ -14,7 +14,7 @@ use store::Thresholds;
 
 /// Time for which clients run and faults happen.
 pub const FAULT_TIME: Duration = Duration::from_secs(60);
-/// Long enough for a leader with the longest heartbeat interval to notice its disk, and to resign.
+/// Long enough for a leader to notice its disk, and to resign.
 const HUNG_DISK_TIME: Duration = Duration::from_secs(20);
 /// Long enough for the leader to hand over at the longest election timeout, and for a failed attempt.
 const FIREWALL_TIME: Duration = Duration::from_secs(35);
@@ -106,6 +106,10 @@ pub enum Fault {
     ResetConnections,
     /// Each sync takes up to this time.
     SlowDisk(Duration),
+    /// A sync takes as long as the fault. Unless `power_cut` is `None`, it never ends.
+    Stall {
+        power_cut: Option<PowerCut>,
+    },
     /// The disk has only this many bytes free.
     FullDisk(usize),
     /// A bit of the engine's files flips while the member runs. It is killed after the duration.
@@ -134,6 +138,12 @@ pub enum Fault {
         /// Their established connections to it are lost, too.
         resets: bool,
     },
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum PowerCut {
+    OfTarget,
+    OfAll,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -278,7 +288,8 @@ impl Plan {
                     .into_iter()
                     .chain(hung_disk)
                     .chain(repaired)
-                    .chain(firewall),
+                    .chain(firewall)
+                    .chain(draw_stalls(seed, members)),
             ),
         }
     }
@@ -367,6 +378,24 @@ fn draw_firewall(seed: u64, members: usize) -> Option<PlannedFault> {
     rng.random_ratio(1, 5).then_some(planned)
 }
 
+/// The stalls are both shorter and longer than a leader's patience with its own disk and with a follower's.
+fn draw_stalls(seed: u64, members: usize) -> Vec<PlannedFault> {
+    let rng = &mut StdRng::seed_from_u64(seed ^ u64::from_be_bytes(*b"stalling"));
+    let mut stalls = Vec::new();
+    for _ in 0..pick(rng, &[0, 1, 1, 2]) {
+        let member = Target::Member(rng.random_range(0..members));
+        let power_cut = pick(rng, &[None, Some(PowerCut::OfTarget), Some(PowerCut::OfAll)]);
+        stalls.push(PlannedFault {
+            number: 0,
+            at: Duration::from_millis(rng.random_range(0..FAULT_TIME.as_millis() as u64 * 3 / 4)),
+            duration: Duration::from_millis(rng.random_range(2000..15_000)),
+            target: pick(rng, &[Target::Leader, member]),
+            fault: Fault::Stall { power_cut },
+        });
+    }
+    stalls
+}
+
 /// Orders faults by their time, and numbers them.
 fn numbered(faults: impl Iterator<Item = PlannedFault>) -> Vec<PlannedFault> {
     let mut faults: Vec<_> = faults.collect();
@@ -414,6 +443,12 @@ mod tests {
         let faults = || plans.iter().flat_map(|plan| &plan.faults);
         assert!(faults().any(|planned| planned.fault == Fault::HungDisk));
         assert!(faults().any(|planned| matches!(planned.fault, Fault::Firewall { .. })));
+        for power_cut in [None, Some(PowerCut::OfTarget), Some(PowerCut::OfAll)] {
+            assert!(
+                faults().filter(|planned| planned.fault == Fault::Stall { power_cut }).count()
+                    > 200
+            );
+        }
         for draw in KINDS.iter().chain(BAD_DISK_KINDS) {
             let kind = std::mem::discriminant(&draw(&mut StdRng::seed_from_u64(0)));
             assert!(faults().any(|planned| std::mem::discriminant(&planned.fault) == kind));

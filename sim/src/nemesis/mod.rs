@@ -16,7 +16,7 @@ use tokio::sync::{Mutex, RwLock};
 use tokio::time::{sleep, timeout};
 
 use crate::cluster::{Cluster, Damage, Node};
-use crate::plan::{FAULT_TIME, Fault, Links, PlannedFault, REDUNDANT_MEMBERS, Target};
+use crate::plan::{FAULT_TIME, Fault, Links, PlannedFault, PowerCut, REDUNDANT_MEMBERS, Target};
 
 /// Time in which a cluster with a majority and without other faults must commit a write.
 pub const RECOVERY_TIME: Duration = Duration::from_secs(30);
@@ -122,6 +122,7 @@ impl<'a> Nemesis<'a> {
                 sleep_during_fault(duration).await;
                 node.reset_sync_time();
             }
+            Fault::Stall { power_cut } => self.stall(node, duration, power_cut).await,
             Fault::FullDisk(free) => {
                 node.machine.limit_free_space(Some(free));
                 sleep_during_fault(duration).await;
@@ -194,6 +195,22 @@ impl<'a> Nemesis<'a> {
             biased;
             () = sleep_during_fault(duration) => {}
             _ = join_all(resets) => {}
+        }
+    }
+
+    /// At the power cut, the member has applied and answered writes that its own disk lacks.
+    async fn stall(&self, node: &Node, duration: Duration, power_cut: Option<PowerCut>) {
+        node.machine.set_sync_time(duration..=duration);
+        sleep_during_fault(duration * 9 / 10).await;
+        node.reset_sync_time();
+
+        let victims = match power_cut {
+            None => &[],
+            Some(PowerCut::OfTarget) => std::slice::from_ref(node),
+            Some(PowerCut::OfAll) => &self.cluster.nodes[..],
+        };
+        for victim in victims {
+            victim.machine.crash(Crash::PowerCut);
         }
     }
 
