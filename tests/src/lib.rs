@@ -34,6 +34,7 @@ pub mod certs;
 mod client;
 mod cluster;
 pub mod differential;
+mod disk_image;
 mod files;
 pub mod history;
 pub mod http;
@@ -54,6 +55,7 @@ pub use cluster::{
     Cluster, ClusterOptions, Members, NetworkFault, STABLE_ELECTION_TIMEOUT, WAIT_TIMEOUT,
     enter_namespace,
 };
+pub use disk_image::{DiskImage, Freeze};
 pub use files::{ExpectedFiles, check_files, findings};
 pub use needs::{
     can_unshare, go_program, has_etcd, has_ipv6, has_programs, has_root, system_program,

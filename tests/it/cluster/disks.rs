@@ -3,7 +3,7 @@
 use std::os::unix::fs::FileExt;
 
 use harness::machine_faults::{DiskFault, FaultyDisk};
-use harness::{Members, targets_kvd};
+use harness::{Members, STABLE_ELECTION_TIMEOUT, targets_kvd};
 
 use super::*;
 
@@ -60,6 +60,34 @@ async fn a_leader_with_a_slow_disk_transfers_the_leadership() {
         );
     }
     drop(slow_disk);
+    check(&mut test).await;
+}
+
+/// Syncs take half an election timeout, as those of the slowest cards do with the default one.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow"]
+async fn on_slow_disks_each_transfer_takes_one_election() {
+    if !FaultyDisk::is_possible() || !targets_kvd() {
+        return;
+    }
+    let mut cluster = Cluster::prepare(three_members()).unwrap();
+    cluster.node_mut(2).options_mut().args.push("--leader-priority=-1".to_owned());
+    cluster.start_all().unwrap();
+    cluster.move_leader(0).await.unwrap();
+    let mut test = ClusterTest::new(cluster, random_seed());
+    test.start_clients(ClientOptions { compact: false, ..paced_clients() });
+    let slow = DiskFault::Slow(STABLE_ELECTION_TIMEOUT / 2);
+    let disks = [0, 1, 2].map(|member| FaultyDisk::of(test.cluster.node(member), slow).unwrap());
+    test.client_pool().wait_writes(1, Instant::now()).await.unwrap();
+    let term = test.cluster.term(0).await.unwrap();
+
+    // The first transfer is on request, and the second by priority.
+    test.cluster.request_leader_transfer(2).await.unwrap();
+    let handed_on = async || test.cluster.leader().await.ok().filter(|leader| *leader != 2);
+    let leader = test.cluster.wait("the arbiter hands the leadership on", handed_on).await.unwrap();
+    assert_eq!(test.cluster.term(leader).await.unwrap(), term + 2);
+    drop(disks);
+    wait_for_writes(&test).await;
     check(&mut test).await;
 }
 

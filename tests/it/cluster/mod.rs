@@ -18,6 +18,7 @@ mod peers;
 mod priorities;
 mod reads;
 mod snapshots;
+mod stalls;
 
 use std::fs;
 use std::path::{Path, PathBuf};

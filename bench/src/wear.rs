@@ -4,24 +4,29 @@
 //! requests of three kubelets. The member's data directory is alone on an ext4 image, so that the
 //! journal counts and the writes of other processes do not. Its log output is not on the image.
 
-mod image;
-
 use std::path::Path;
 use std::time::{Duration, Instant};
 
-use anyhow::{Context, Result};
-use harness::{Cluster, ClusterOptions};
-
-pub(crate) use image::check_support;
+use anyhow::{Context, Result, ensure};
+use harness::{Cluster, ClusterOptions, DiskImage};
 
 use crate::admin;
 use crate::control_plane::{self, ControlPlane, Nodes};
 use crate::measure::{Probe, Process};
 use crate::rows::Figures;
 use crate::servers::ServerProgram;
-use image::Image;
 
 const SECONDS_PER_DAY: f64 = 86_400.0;
+
+/// Checks that images can be mounted. Where possible, this starts kvbench again in its own
+/// namespaces, so that no mount stays after an interrupted run.
+pub(crate) fn check_support() -> Result<()> {
+    ensure!(
+        DiskImage::is_supported(),
+        "the row wear mounts a disk image; run it as root on a machine with loop devices"
+    );
+    harness::enter_namespace()
+}
 
 /// Measures one server. `kubernetes` is the directory with the programs of the control plane.
 pub(crate) fn run(
@@ -32,7 +37,7 @@ pub(crate) fn run(
 ) -> Result<Figures> {
     let [settling, measured] = if quick { [10, 20] } else { [60, 300] }.map(Duration::from_secs);
     let dir = tempfile::Builder::new().prefix("kvbench-").tempdir_in(program.parent)?;
-    let image = Image::create(dir.path())?;
+    let image = DiskImage::create(dir.path())?;
     let data_dir = image.mount().join("data");
     let mut options =
         ClusterOptions::new(program.target, 1).arg(format!("--data-dir={}", data_dir.display()));
