@@ -186,10 +186,10 @@ pub(crate) struct Kubernetes {
     /// Measure only kubectl apply and single requests
     #[arg(long)]
     pub(crate) quick: bool,
-    /// Leave out the requests that fail when one of three members does
+    /// Leave out the tables of slow cards and of failing members
     #[arg(long, conflicts_with = "only_outages")]
     pub(crate) no_outages: bool,
-    /// Measure only the requests that fail when one of three members does; needs strace
+    /// Measure only slow cards and failing members; needs strace, and root to freeze a disk
     #[arg(long, conflicts_with = "quick")]
     pub(crate) only_outages: bool,
     /// Parent of the data directories; decides the device that is measured

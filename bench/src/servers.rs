@@ -12,27 +12,30 @@ use crate::endpoint::{Endpoint, TlsFiles};
 use crate::measure::{Probe, Process, Profiler};
 use crate::{admin, print, snapshot};
 
-/// Command that delays the return of each sync by 20 ms. With `-D` the server stays a child process
-/// of kvbench.
-pub(crate) const SLOW_DISK: [&str; 11] = [
-    "strace",
-    "-D",
-    "-f",
-    "-q",
-    "--seccomp-bpf",
-    "-e",
-    "trace=fdatasync,fsync",
-    "-e",
-    "inject=fdatasync,fsync:delay_exit=20000",
-    "-o",
-    "/dev/null",
-];
+/// The sync of an ordinary SD card.
+pub(crate) const CARD_SYNC: Duration = Duration::from_millis(20);
 /// 1M keys with 1 KiB need about as much as the default quota of 2 GiB.
 const LARGE_QUOTA: &str = "--quota-backend-bytes=8589934592";
 const RESTART_TIMEOUT: Duration = Duration::from_secs(600);
 /// The members are idle if they use at most a tenth of a core for this time.
 const IDLE_PERIOD: Duration = Duration::from_millis(300);
 const IDLE_TIMEOUT: Duration = Duration::from_secs(60);
+
+/// Returns a command that delays the return of each sync. With `-D` the server stays a child process of kvbench.
+pub(crate) fn slow_syncs(delay: Duration) -> Vec<String> {
+    let inject = format!("--inject=fdatasync,fsync:delay_exit={}", delay.as_micros());
+    let words = [
+        "strace",
+        "-D",
+        "-f",
+        "-q",
+        "--seccomp-bpf",
+        "--trace=fdatasync,fsync",
+        &inject,
+        "--output=/dev/null",
+    ];
+    words.map(str::to_owned).into()
+}
 
 /// The program of kvd or etcd. It is started anew for each measurement.
 #[derive(Clone, Copy)]
@@ -88,7 +91,7 @@ impl<'a> ServerProgram<'a> {
         cluster.args.extend(self.flags.iter().map(|flag| (*flag).to_owned()));
         cluster.args.extend(options.large_quota.then(|| LARGE_QUOTA.to_owned()));
         if options.slow_disk {
-            cluster.wrapper = SLOW_DISK.map(str::to_owned).into();
+            cluster.wrapper = slow_syncs(CARD_SYNC);
         }
         let cluster = Cluster::start_with(cluster)?;
         let leader = admin::block_on(cluster.leader())?;

@@ -3,6 +3,8 @@
 //! Each store runs once, with its default options and without TLS, on the cores of the control plane.
 
 mod outages;
+mod pauses;
+mod stalls;
 mod steps;
 mod store;
 
@@ -69,8 +71,10 @@ pub(crate) fn run(options: &cli::Kubernetes) -> Result<()> {
     }
     let has_cluster = options.members.iter().any(|members| *members >= outages::MEMBERS);
     if has_cluster && !options.quick && !options.no_outages {
-        let table = outages::compare([&etcd, &kvd], &options.kubernetes)?;
-        print::result(&format!("\n{}", table.markdown()))?;
+        for compare in [stalls::compare, outages::compare] {
+            let table = compare([&etcd, &kvd], &options.kubernetes)?;
+            print::result(&format!("\n{}", table.markdown()))?;
+        }
     }
     print::result(&format!("\n{}\n", machine.summary(other_processes.cores()?)))
 }
@@ -109,7 +113,7 @@ fn measure(store: &dyn Store, version: &str, options: &cli::Kubernetes) -> Resul
     let mut figures = with_nodes(plane.api(), || {
         std::thread::sleep(SETTLE_TIME);
         let mut figures = if options.quick { Vec::new() } else { steps::idle(&probe)? };
-        figures.extend(steps::apply(&plane)?);
+        figures.push(steps::apply(&plane)?);
         figures.extend(steps::requests(plane.api())?);
         if !options.quick {
             figures.extend(steps::deployments(plane.api(), &probe)?);
@@ -161,11 +165,14 @@ fn table(title: &str, columns: &[Column]) -> Table {
     let mut table = Table::new(&header);
     for (index, Figure { row, value, unit }) in kvd.iter().enumerate() {
         let cells = columns.iter().map(|(_, figures)| format_figure(figures[index].value, *unit));
-        let ratios =
-            rivals.iter().map(|(_, figures)| format!("{:.2}x", value / figures[index].value));
+        let ratios = rivals.iter().map(|(_, figures)| format_ratio(value / figures[index].value));
         table.row([row.clone()].into_iter().chain(cells).chain(ratios));
     }
     table
+}
+
+fn format_ratio(ratio: f64) -> String {
+    if ratio.is_finite() { format!("{ratio:.2}x") } else { String::new() }
 }
 
 #[cfg(test)]

@@ -9,6 +9,7 @@ use harness::machine_faults::{DiskFault, FaultyDisk};
 use harness::{Cluster, Members};
 use serde_json::json;
 
+use super::pauses::Pauses;
 use crate::control_plane::{self, ApiClient, ControlPlane};
 use crate::servers::{ServerOptions, ServerProgram};
 use crate::table::{Align, Table};
@@ -86,30 +87,45 @@ fn column(cluster: &mut Cluster, kubernetes: &Path, has_all: bool) -> Result<Vec
     Ok(cells)
 }
 
-/// Each request has its own thread, so that one that waits does not hold back the next.
 fn measure(api: &ApiClient, cluster: &mut Cluster, victim: usize, fault: Fault) -> Result<String> {
-    let (results, hung_disk) = thread::scope(|scope| {
+    let (outcome, hung_disk) = send_requests(api, || inject(cluster, victim, fault))?;
+    drop(hung_disk);
+    if let Fault::PowerCut = fault {
+        cluster.kill(victim)?;
+    }
+    cluster.start_all()?;
+    Ok(format!("{}, {:.2} s", outcome.failed, outcome.longest.as_secs_f64()))
+}
+
+pub(super) struct Outcome {
+    pub(super) failed: usize,
+    pub(super) longest: Duration,
+}
+
+/// Calls `fault` after the first requests. Each has its own thread, so that one that waits does not hold back
+/// the next.
+pub(super) fn send_requests<T>(
+    api: &ApiClient,
+    fault: impl FnOnce() -> Result<T>,
+) -> Result<(Outcome, T)> {
+    thread::scope(|scope| {
         let requests = scope.spawn(|| {
+            let mut pauses = Pauses::around(REQUEST_INTERVAL);
             let started = (0..REQUESTS).map(|number| {
-                thread::sleep(REQUEST_INTERVAL);
+                thread::sleep(pauses.draw());
                 scope.spawn(move || request(api, number))
             });
             let started: Vec<_> = started.collect();
             started.into_iter().map(|it| it.join().expect("a panic ends the process")).collect()
         });
         thread::sleep(REQUESTS_BEFORE * REQUEST_INTERVAL);
-        let hung_disk = inject(cluster, victim, fault);
+        let injected = fault()?;
+
         let results: Vec<(bool, Duration)> = requests.join().expect("a panic ends the process");
-        (results, hung_disk)
-    });
-    drop(hung_disk?);
-    if let Fault::PowerCut = fault {
-        cluster.kill(victim)?;
-    }
-    cluster.start_all()?;
-    let failed = results.iter().filter(|(is_ok, _)| !is_ok).count();
-    let longest = results.iter().map(|(_, took)| *took).max().unwrap_or_default();
-    Ok(format!("{failed}, {:.2} s", longest.as_secs_f64()))
+        let failed = results.iter().filter(|(is_ok, _)| !is_ok).count();
+        let longest = results.iter().map(|(_, took)| *took).max().unwrap_or_default();
+        Ok((Outcome { failed, longest }, injected))
+    })
 }
 
 fn inject(cluster: &mut Cluster, victim: usize, fault: Fault) -> Result<Option<FaultyDisk>> {

@@ -6,6 +6,7 @@ use std::time::{Duration, Instant};
 use anyhow::{Context, Result};
 use serde_json::{Value, json};
 
+use super::pauses::Pauses;
 use super::store::Store;
 use super::{Figure, beside};
 use crate::admin;
@@ -22,10 +23,10 @@ const IDLE_TIME: Duration = Duration::from_secs(60);
 const APPLIED_KINDS: [&str; 4] = ["ConfigMap", "Secret", "ServiceAccount", "LimitRange"];
 const APPLIED_OBJECTS: usize = 200;
 
-/// Requests of each kind, and the pause after each.
+/// Requests of each kind, and the mean pause after each.
 const REQUESTS: u32 = 100;
-const REQUEST_PAUSE: Duration = Duration::from_millis(60);
-/// Interval at which another resource changes meanwhile.
+const REQUEST_PAUSE: Duration = Duration::from_millis(200);
+/// Mean interval at which another resource changes meanwhile.
 const CHANGE_INTERVAL: Duration = Duration::from_millis(50);
 
 const DEPLOYMENTS: usize = 100;
@@ -35,6 +36,8 @@ const AFTERMATH: Duration = Duration::from_secs(5);
 
 const STORED_OBJECTS: u32 = 30_000;
 const STORED_BYTES: usize = 1000;
+/// One start of the API server can take a third longer than the next.
+const STARTS: usize = 5;
 
 fn named(name: &str) -> Value {
     json!({"metadata": {"name": name}})
@@ -64,8 +67,8 @@ pub(super) fn memory(store: &Probe) -> Result<Figure> {
     Ok(Figure::new("- memory of the store", resident, Unit::Megabytes))
 }
 
-/// Applies new objects with kubectl, and then the same again.
-pub(super) fn apply(plane: &ControlPlane) -> Result<Vec<Figure>> {
+/// Applies new objects with kubectl.
+pub(super) fn apply(plane: &ControlPlane) -> Result<Figure> {
     let object = |(number, kind)| json!({"apiVersion": "v1", "kind": kind, "metadata": {"name": format!("applied-{number}")}});
     let items: Vec<_> =
         (0..APPLIED_OBJECTS).zip(APPLIED_KINDS.iter().cycle()).map(object).collect();
@@ -73,18 +76,15 @@ pub(super) fn apply(plane: &ControlPlane) -> Result<Vec<Figure>> {
     plane.write_file("objects.json", &list.to_string())?;
     // The first command fills kubectl's cache of the API.
     plane.kubectl(&["get", "configmaps"])?;
-    let apply = |row| {
-        let start = Instant::now();
-        plane.kubectl(&[
-            "apply",
-            "--namespace=kube-public",
-            "--validate=false",
-            "-f",
-            "objects.json",
-        ])?;
-        Ok(Figure::seconds(row, start.elapsed()))
-    };
-    ["kubectl apply of 200 new objects", "- the same again"].into_iter().map(apply).collect()
+    let start = Instant::now();
+    plane.kubectl(&[
+        "apply",
+        "--namespace=kube-public",
+        "--validate=false",
+        "-f",
+        "objects.json",
+    ])?;
+    Ok(Figure::seconds("kubectl apply of 200 new objects", start.elapsed()))
 }
 
 /// Times single requests while another resource changes 20 times a second.
@@ -98,10 +98,11 @@ pub(super) fn requests(api: &ApiClient) -> Result<Vec<Figure>> {
         let labels = json!({"changed": rand::random::<u64>().to_string()});
         api.patch(&format!("{NAMESPACE}/{object}"), &json!({"metadata": {"labels": labels}}))
     };
+    let mut intervals = Pauses::around(CHANGE_INTERVAL);
     let keep_changing = || {
         let start = Instant::now();
         change("configmaps/busy")?;
-        thread::sleep(CHANGE_INTERVAL.saturating_sub(start.elapsed()));
+        thread::sleep(intervals.draw().saturating_sub(start.elapsed()));
         Ok(())
     };
     beside(keep_changing, || {
@@ -114,11 +115,12 @@ pub(super) fn requests(api: &ApiClient) -> Result<Vec<Figure>> {
 
 fn latency(name: &str, request: impl Fn() -> Result<String>) -> Result<[Figure; 2]> {
     let mut stats = GroupStats::new();
+    let mut pauses = Pauses::around(REQUEST_PAUSE);
     for _ in 0..REQUESTS {
         let start = Instant::now();
         request()?;
         stats.record(start.elapsed());
-        thread::sleep(REQUEST_PAUSE);
+        thread::sleep(pauses.draw());
     }
     let latencies = stats.latencies();
     Ok([
@@ -159,7 +161,7 @@ pub(super) fn deployments(api: &ApiClient, store: &Probe) -> Result<Vec<Figure>>
 }
 
 /// Stops the control plane, and stores copies of a ConfigMap. Then starts the API server alone, and waits
-/// until its cache has them.
+/// until its cache has them. The figure is the median of several starts.
 pub(super) fn start_on_many_objects(plane: &mut ControlPlane, store: &dyn Store) -> Result<Figure> {
     let name = |number: u32| format!("stored-{number:08}");
     let mut first = named(&name(0));
@@ -179,11 +181,16 @@ pub(super) fn start_on_many_objects(plane: &mut ControlPlane, store: &dyn Store)
     };
     admin::create_all(&store.url(), (1..STORED_OBJECTS).map(copy), store.concurrent_writes())?;
 
-    let start = Instant::now();
-    plane.start_api_server()?;
-    plane.wait_for(&format!(
-        "{NAMESPACE}/configmaps/{}?resourceVersion=0",
-        name(STORED_OBJECTS - 1)
-    ))?;
-    Ok(Figure::seconds("start of the API server on 30,000 objects", start.elapsed()))
+    let last_in_cache =
+        format!("{NAMESPACE}/configmaps/{}?resourceVersion=0", name(STORED_OBJECTS - 1));
+    let mut times = Vec::new();
+    for _ in 0..STARTS {
+        plane.kill_all();
+        let start = Instant::now();
+        plane.start_api_server()?;
+        plane.wait_for(&last_in_cache)?;
+        times.push(start.elapsed());
+    }
+    times.sort();
+    Ok(Figure::seconds("start of the API server on 30,000 objects", times[STARTS / 2]))
 }

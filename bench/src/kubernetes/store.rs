@@ -11,7 +11,7 @@ use tempfile::TempDir;
 
 use crate::child::ChildGuard;
 use crate::measure::{Probe, Process};
-use crate::servers::{SLOW_DISK, Servers};
+use crate::servers::{CARD_SYNC, Servers, slow_syncs};
 use crate::{admin, control_plane};
 
 const START_TIMEOUT: Duration = Duration::from_secs(30);
@@ -59,9 +59,10 @@ impl Kine {
         let program = program.canonicalize().with_context(|| program.display().to_string())?;
         let dir = tempfile::Builder::new().prefix("kvbench-").tempdir_in(parent)?;
         let address = format!("127.0.0.1:{}", free_port());
-        let mut command = Command::new(if slow_disk { Path::new(SLOW_DISK[0]) } else { &program });
+        let wrapper = slow_syncs(CARD_SYNC);
+        let mut command = Command::new(if slow_disk { Path::new(&wrapper[0]) } else { &program });
         if slow_disk {
-            command.args(&SLOW_DISK[1..]).arg(&program);
+            command.args(&wrapper[1..]).arg(&program);
         }
         let log = File::create(dir.path().join("kine.log"))?;
         command.arg(&address).current_dir(&dir);
