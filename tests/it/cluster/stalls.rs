@@ -143,18 +143,24 @@ async fn a_member_serves_while_its_disk_is_frozen_in_the_middle_of_other_work() 
         "--snapshot-log-bytes=1MiB".to_owned(),
     ]);
     cluster.start_all().unwrap();
+    put(&cluster, STALLED, "old", "checkpointed").await;
 
     for (leader, role) in [(1, "follower"), (STALLED, "leader")] {
-        cluster.move_leader(leader).await.unwrap();
-        put(&cluster, STALLED, "key", "before").await;
         for work in [Work::NextSegment, Work::Checkpoint, Work::Snapshot, Work::Backup] {
             // The work may end before the freeze takes hold.
             for attempt in 1.. {
                 assert!(attempt <= 100, "no freeze has hit the {role} in {work:?}");
+                // A new term, so that the freezes do not add up to a slow disk.
+                cluster.move_leader(2).await.unwrap();
+                cluster.move_leader(leader).await.unwrap();
+                put(&cluster, STALLED, "key", "before").await;
                 work.provoke(&cluster).await;
                 let _freeze = image.freeze().unwrap();
                 assert_serves(&cluster, 3, &format!("the {role} in {work:?}")).await;
-                if work.is_under_way(cluster.node(STALLED)) {
+                assert_eq!(get(&cluster, STALLED, "old").await.as_deref(), Some("checkpointed"));
+                if work.is_under_way(cluster.node(STALLED))
+                    && cluster.leader().await.unwrap() == leader
+                {
                     break;
                 }
             }

@@ -53,8 +53,6 @@ pub struct Elections {
     pre_vote_timeout: Duration,
     /// Maximum time from a granted vote to the candidate's first message as the leader.
     leader_timeout: Duration,
-    /// Maximum time from the announcement of a transfer to the successor's request for votes.
-    successor_timeout: Duration,
     successor_failed: Notify,
     /// Time before which this member does not campaign.
     first_campaign: Instant,
@@ -73,7 +71,7 @@ struct ElectionState {
     requests: usize,
     /// The newest term in which this member voted for another one, and when it answered.
     granted_vote: Option<(u64, Instant)>,
-    /// The last term whose leader has announced a transfer to another member, and when.
+    /// The last term whose leader has announced a transfer to another member, and how long to wait for that.
     transfer: Option<(u64, Instant)>,
 }
 
@@ -104,7 +102,6 @@ impl Elections {
             has_pre_vote,
             pre_vote_timeout: election_timeout / 5,
             leader_timeout: election_timeout * 4 / 10,
-            successor_timeout: election_timeout * 3 / 2,
             successor_failed: Notify::new(),
             first_campaign: Instant::now(),
             state: Mutex::default(),
@@ -135,9 +132,8 @@ impl Elections {
         let voted = state.granted_vote.is_some_and(|(vote_term, at)| {
             vote_term + 1 == term && at.elapsed() < self.leader_timeout
         });
-        let waits_for_successor = state.transfer.is_some_and(|(old_term, at)| {
-            old_term + 1 == term && at.elapsed() < self.successor_timeout
-        });
+        let waits_for_successor =
+            state.transfer.is_some_and(|(old_term, until)| old_term + 1 == term && now < until);
         let is_early = now < self.first_campaign;
         let waits_for_votes =
             (is_candidate || voted || state.requests > 0) && !injected(Bug::GivesUpSlowVotes);
@@ -203,17 +199,16 @@ impl Elections {
     }
 
     /// Records that the leader of `term` is handing over to a member other than this one.
-    pub fn expect_successor(&self, term: u64) {
-        self.state().transfer = Some((term, Instant::now()));
+    pub fn expect_successor(&self, term: u64, patience: Duration) {
+        self.state().transfer = Some((term, Instant::now() + patience));
     }
 
     /// Records that the member to which this leader is handing over cannot be reached, or has refused.
-    pub fn give_up_on_successor(&self) {
-        self.state().transfer = None;
+    pub fn report_successor_failure(&self) {
         self.successor_failed.notify_waiters();
     }
 
-    /// Completes at the next call of [`Self::give_up_on_successor`], even if that precedes its first poll.
+    /// Completes at the next call of [`Self::report_successor_failure`], even if that precedes its first poll.
     pub fn successor_failure(&self) -> impl Future<Output = ()> {
         self.successor_failed.notified()
     }
@@ -356,14 +351,10 @@ mod tests {
     #[test]
     fn a_member_does_not_campaign_against_the_successor() {
         let voter = elections(9);
-        voter.expect_successor(3);
+        voter.expect_successor(3, Duration::from_secs(1000));
         assert!(!voter.may_request_pre_votes(4, at(3, 7)));
         assert!(voter.may_request_pre_votes(5, at(3, 7)), "term 4 has begun");
-        voter.give_up_on_successor();
-        assert!(voter.may_request_pre_votes(4, at(3, 7)));
-
-        let voter = Elections::new(9, Duration::ZERO, true);
-        voter.expect_successor(3);
+        voter.expect_successor(3, Duration::ZERO);
         assert!(voter.may_request_pre_votes(4, at(3, 7)), "the successor did not campaign in time");
     }
 

@@ -68,7 +68,14 @@ impl Handover {
             return;
         };
         self.attempt = None;
-        self.failures = if matches!(result, Ok(Ok(()))) { 0 } else { self.failures + 1 };
+        match result {
+            Ok(Err(AdminError::TransferTimeout)) => self.failures += 1,
+            Ok(Ok(())) if self.context.status().leader != self.context.member_id => {
+                self.failures = 0
+            }
+            // No transfer has begun.
+            _ => {}
+        }
     }
 
     fn is_pausing(&self) -> bool {

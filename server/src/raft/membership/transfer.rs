@@ -8,7 +8,7 @@ use openraft::errors::Fatal;
 use openraft::metrics::RaftMetrics;
 use openraft::raft::{TransferLeaderRequest, TransferLeaderResponse};
 
-use super::progress::{is_up_to_date, keeps_up, match_index, wait_until};
+use super::progress::{has_reached, is_up_to_date, keeps_up, match_index, wait_until};
 use crate::consensus::Unavailable;
 use crate::raft::context::RaftContext;
 use crate::raft::log::Log;
@@ -40,23 +40,28 @@ pub async fn move_leader(
     // As soon as a transfer starts, openraft serves no clients and sends no
     // heartbeats until the other member leads, even if that member has to catch up first.
     let timeout: Duration = 2 * context.election_timeout;
-    if !wait_until(raft, timeout, |metrics| is_up_to_date(metrics, context, to)).await {
+    let before = raft.metrics().borrow_watched().clone();
+    if !wait_until(raft, timeout, |now| {
+        is_up_to_date(now, context, to) && has_reached(now, to, &before)
+    })
+    .await
+    {
         return Err(AdminError::TransferTimeout);
     }
     transfer(raft, context, to, |leader| leader == to).await
 }
 
-/// Returns the other voter that is best to lead: of those that have caught up and have at least this
-/// priority, one with the highest priority, and of those the one with most of the log.
+/// Returns the other voter that is best to lead: of those that have caught up and are eligible,
+/// one with the highest priority, and of those the one with most of the log.
 fn successor(
     metrics: &RaftMetrics<Types>,
     context: &RaftContext,
-    priority_min: i32,
+    is_eligible: impl Fn(u64) -> bool,
 ) -> Option<u64> {
     let priority = |id: u64| context.reachable_peers.leader_priority(id);
     let others = metrics.membership_config.voter_ids().filter(|id| *id != context.member_id);
     others
-        .filter(|id| priority(*id) >= priority_min && is_up_to_date(metrics, context, *id))
+        .filter(|id| is_eligible(*id) && is_up_to_date(metrics, context, *id))
         .max_by_key(|id| (priority(*id), match_index(metrics, *id)))
 }
 
@@ -67,7 +72,9 @@ pub fn preferred_leader(raft: &RaftNode, context: &RaftContext) -> Option<u64> {
     let metrics = metrics.borrow_watched();
     let has_applied_own_entry =
         metrics.last_applied.is_some_and(|id| *id.leader_id == metrics.vote.leader_id.term);
-    successor(&metrics, context, context.reported_priority() + 1)
+    let is_preferred =
+        |id| context.reachable_peers.leader_priority(id) > context.reported_priority();
+    successor(&metrics, context, is_preferred)
         .filter(|id| has_applied_own_entry && keeps_up(&metrics, *id))
 }
 
@@ -101,8 +108,13 @@ pub async fn transfer_to_any(raft: &RaftNode, context: &RaftContext) -> Result<(
     if context.status().leader != context.member_id {
         return Ok(());
     }
-    let best = successor(&raft.metrics().borrow_watched(), context, i32::MIN);
-    let Some(to) = best else { return Ok(()) };
+    let before = raft.metrics().borrow_watched().clone();
+    let Some(mut to) = successor(&before, context, |_| true) else { return Ok(()) };
+    // A high priority is of no use while that member's disk stalls.
+    if !wait_until(raft, context.election_timeout / 4, |now| has_reached(now, to, &before)).await {
+        let now = raft.metrics().borrow_watched().clone();
+        to = successor(&now, context, |id| has_reached(&now, id, &before)).unwrap_or(to);
+    }
     // Any other leader will do.
     transfer(raft, context, to, |leader| leader != context.member_id).await
 }
@@ -130,7 +142,8 @@ async fn transfer(
     }
 
     let successor_failure = context.elections.successor_failure();
-    context.elections.expect_successor(old.term);
+    // If the successor fails, the others campaign first: this member's disk may be unable to sync a vote.
+    context.elections.expect_successor(old.term, 3 * context.election_timeout);
     raft.trigger().transfer_leader(to).await.map_err(stopped)?;
     drop(membership_guard);
     let _transferee = TransfereeGauge::set(to);
@@ -143,7 +156,12 @@ async fn transfer(
             Ok(_) => Err(AdminError::TransferTimeout),
             Err(_) => Err(AdminError::Unavailable(Unavailable::Stopped)),
         },
-        () = successor_failure => Err(AdminError::TransferTimeout),
+        () = successor_failure => {
+            if context.reported_priority() > i32::MIN {
+                context.elections.expect_successor(old.term, Duration::ZERO);
+            }
+            Err(AdminError::TransferTimeout)
+        }
         () = tokio::time::sleep(TRANSFER_TIMEOUTS * context.election_timeout) => Err(AdminError::TransferTimeout),
     }
 }
@@ -157,7 +175,7 @@ pub async fn follow(
 ) -> Result<TransferLeaderResponse<Types>, Fatal<Types>> {
     let from = *request.from_leader();
     if *request.to_node_id() != context.member_id {
-        context.elections.expect_successor(from.leader_id.term);
+        context.elections.expect_successor(from.leader_id.term, context.election_timeout * 3 / 2);
         return raft.handle_transfer_leader(request).await;
     }
 

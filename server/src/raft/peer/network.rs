@@ -356,7 +356,7 @@ impl RaftNetworkV2<Types> for PeerLink {
         let timeout = option.hard_ttl().max(TRANSFER_ANSWER_TIMEOUT);
         let answer = with_timeout(timeout, call).await.map(|it| wire::to_transferred(it, &request));
         if *request.to_node_id() == self.vote.to && !matches!(answer, Ok(Ok(()))) {
-            self.elections.give_up_on_successor();
+            self.elections.report_successor_failure();
         }
         answer.map_err(|error| to_rpc_error(&error))
     }
