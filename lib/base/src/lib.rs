@@ -3,5 +3,6 @@
 pub mod addresses;
 pub mod panics;
 pub mod programs;
+pub mod routine_kinds;
 pub mod suggest;
 pub mod text;

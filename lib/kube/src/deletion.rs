@@ -1,6 +1,8 @@
 //! Decides from an object's metadata whether its deletion has begun, and whether that can be a mistake.
 
-use crate::Object;
+use base::routine_kinds::RoutineKind;
+
+use crate::{Object, schema};
 
 impl Object {
     /// False once its deletion has begun. For a release of Helm, that is when Helm marks it as uninstalled.
@@ -18,24 +20,17 @@ impl Object {
         is_record.then(|| self.text("/metadata/labels/status"))
     }
 
-    /// True if the cluster deletes and creates such objects by itself, and nothing is lost with one.
+    /// True if the cluster deletes and creates such objects by itself, and nothing is lost with one. `path`
+    /// is its key without the API server's prefix.
     #[must_use]
-    pub fn is_routine(&self) -> bool {
+    pub fn is_routine(&self, path: &str) -> bool {
         let controller = self.controller();
         // A controller would make these again without their data, or with other passwords.
         let has_data = self.is("Secret")
             || self.is("PersistentVolumeClaim") && controller.is_none_or(|it| it["kind"] != "Pod");
-        let is_of_cluster = matches!(
-            (self.group(), self.kind()),
-            ("" | "events.k8s.io", "Event")
-                | ("coordination.k8s.io", "Lease")
-                | ("networking.k8s.io", "IPAddress")
-                | ("certificates.k8s.io", "CertificateSigningRequest")
-                | ("storage.k8s.io", "VolumeAttachment" | "CSINode")
-        );
         let has_label = |name: &str| self.json["metadata"]["labels"].get(name).is_some();
         controller.is_some() && !has_data
-            || is_of_cluster
+            || RoutineKind::of(path) == Some(RoutineKind::Bookkeeping)
             || self.is("ConfigMap") && self.name() == "kube-root-ca.crt"
             || self.is("Endpoints") && has_label("endpoints.kubernetes.io/managed-by")
             || self.kind() == "APIService" && has_label("kube-aggregator.kubernetes.io/automanaged")
@@ -44,14 +39,28 @@ impl Object {
     }
 
     /// True if its deletion may be the first step of a mistake. Helm deletes hooks and old records at each
-    /// upgrade, and controllers delete their own Secrets, finished Jobs and Pods, released volumes, and Nodes.
+    /// upgrade, and controllers delete their own Secrets, finished Jobs and Pods, and released volumes.
     /// `is_marked` is true if the object stays for now, as the record of a release does that Helm uninstalls.
-    pub(crate) fn can_start_incident(&self, is_marked: bool) -> bool {
-        !self.is_routine()
+    pub(crate) fn can_start_incident(&self, path: &str, is_marked: bool) -> bool {
+        !self.is_routine(path)
             && !self.is_hook()
-            && !["Job", "Pod", "PersistentVolume", "Node"].contains(&self.kind())
+            && (RoutineKind::of(path).is_none() || self.is_bound_volume())
             && (self.controller().is_none() || self.is("PersistentVolumeClaim"))
             && self.release_status().is_none_or(|status| is_marked || status == "deployed")
+    }
+
+    /// True for a routine object in which an operator may keep its state: a ConfigMap or a Service of a custom
+    /// resource, or a custom resource that nothing controls. It comes back together with that owner or its own CRD.
+    #[must_use]
+    pub fn may_hold_state(&self) -> bool {
+        let Some(owner) = self.controller() else { return !self.is_built_in() };
+        let field = |name: &str| owner[name].as_str().unwrap_or_default();
+        (self.is("ConfigMap") || self.is("Service"))
+            && schema::find_kind(field("apiVersion"), field("kind")).is_none()
+    }
+
+    pub(crate) fn is_bound_volume(&self) -> bool {
+        self.is("PersistentVolume") && self.text("/status/phase") == "Bound"
     }
 
     pub(crate) fn is_hook(&self) -> bool {

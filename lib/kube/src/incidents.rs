@@ -8,6 +8,8 @@
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
 
+use base::routine_kinds::RoutineKind;
+
 use crate::Object;
 use crate::order::rank;
 use crate::resources::{DEFINITIONS, Place, counted};
@@ -118,7 +120,8 @@ impl Deletion {
             return Self {
                 name: place.to_string(),
                 kind: kind.to_owned(),
-                can_start_incident: true,
+                is_routine: RoutineKind::of(&of_key.path) == Some(RoutineKind::Bookkeeping),
+                can_start_incident: RoutineKind::of(&of_key.path).is_none(),
                 ..of_key
             };
         };
@@ -129,8 +132,8 @@ impl Deletion {
             owners: object.owner_uids().map(str::to_owned).collect(),
             release: object.release(),
             is_release_record: object.release_status().is_some(),
-            is_routine: object.is_routine(),
-            can_start_incident: object.can_start_incident(is_under_way),
+            is_routine: object.is_routine(&of_key.path),
+            can_start_incident: object.can_start_incident(&of_key.path, is_under_way),
             ..of_key
         }
     }

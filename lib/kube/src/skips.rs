@@ -3,7 +3,7 @@
 use serde_json::Value;
 
 use crate::Object;
-use crate::findings::{Deleted, Surroundings};
+use crate::findings::{Chosen, Deleted, Surroundings};
 use crate::manifest::{POLICY, manifest};
 use crate::object::remove;
 
@@ -25,10 +25,7 @@ pub(crate) fn parents<'a>(deleted: &'a [Deleted], now: &'a Surroundings) -> Vec<
 pub(crate) fn missing_parent(object: &Object, parents: &[&Object]) -> Option<&'static str> {
     let is_its_namespace =
         |it: &Object| it.is("Namespace") && it.name() == object.namespace() && !it.is_terminating();
-    let is_its_definition = |it: &Object| {
-        (it.text("/spec/group"), it.text("/spec/names/kind")) == (object.group(), object.kind())
-            && !it.is_terminating()
-    };
+    let is_its_definition = |it: &Object| defines(it, object) && !it.is_terminating();
     let is_built_in = object.is_built_in();
     if !object.namespace().is_empty() && !parents.iter().copied().any(is_its_namespace) {
         Some("their namespace is gone; undelete that first")
@@ -39,6 +36,31 @@ pub(crate) fn missing_parent(object: &Object, parents: &[&Object]) -> Option<&'s
     } else {
         None
     }
+}
+
+fn defines(definition: &Object, object: &Object) -> bool {
+    (definition.text("/spec/group"), definition.text("/spec/names/kind"))
+        == (object.group(), object.kind())
+}
+
+/// True for a routine object, unless it [may hold the state](Object::may_hold_state) of something that comes back.
+pub(crate) fn is_left_to_controllers(one: &Deleted, deleted: &[Deleted]) -> bool {
+    let object = &one.object;
+    let needs_it = |other: &Deleted| match object.controller() {
+        Some(owner) => {
+            owner["uid"] == other.object.json["metadata"]["uid"]
+                && !is_left_finished(other, deleted)
+        }
+        None => defines(&other.object, object),
+    };
+    one.chosen != Chosen::AsSubject
+        && object.is_routine(&one.path)
+        && !(object.may_hold_state() && deleted.iter().any(needs_it))
+}
+
+/// True for an object that runs once, and that the user has not named.
+pub(crate) fn is_left_finished(one: &Deleted, deleted: &[Deleted]) -> bool {
+    one.chosen == Chosen::WithOthers && runs_once(&one.object, deleted)
 }
 
 /// Returns the reason why an object does not come back unless it is named.
@@ -53,8 +75,7 @@ pub(crate) fn reason_to_skip(
             && it.object.name() == object.name()
             && it.object.json["spec"]["selector"].is_object()
     };
-    let is_made_again = object.is_routine()
-        || is_plain_default_account(object)
+    let is_made_again = is_plain_default_account(object)
         || object.is("Endpoints") && deleted.iter().any(has_selector);
     let last_version =
         || now.deleted_volumes.iter().find(|it| it.name() == object.name()).unwrap_or(object);
@@ -104,7 +125,7 @@ fn is_outdated_record(record: &Deleted, deleted: &[Deleted]) -> bool {
 }
 
 /// True if creating the object would repeat something that was meant to happen once.
-pub(crate) fn runs_once(object: &Object, deleted: &[Deleted]) -> bool {
+fn runs_once(object: &Object, deleted: &[Deleted]) -> bool {
     if (object.group(), object.kind()) == ("batch", "Job") {
         return true;
     }

@@ -105,11 +105,15 @@ pub fn plan(mut deleted: Vec<Deleted>, routine: Vec<String>, now: &Surroundings)
     let parents = skips::parents(&deleted, now);
     let mut left_out = BTreeMap::from([(MADE_AGAIN, routine)]);
     for one in &deleted {
+        if skips::is_left_to_controllers(one, &deleted) {
+            left_out.entry(MADE_AGAIN).or_default().push(one.object.full_name());
+            continue;
+        }
         if let Some(advice) = volumes::advice(one, &now.volumes) {
             plan.notes.push(advice);
             plan.is_partial = true;
         }
-        if one.chosen == Chosen::WithOthers && skips::runs_once(&one.object, &deleted) {
+        if skips::is_left_finished(one, &deleted) {
             if one.present.as_ref().is_none_or(Object::is_terminating) {
                 plan.run_once.push(format!("undelete {} {} --apply", one.words, one.origin));
             }

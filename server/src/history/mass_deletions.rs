@@ -3,6 +3,7 @@
 
 use std::ops::ControlFlow;
 
+use base::routine_kinds::RoutineKind;
 use proto::kvdpb::{Author, Moment};
 
 use super::History;
@@ -14,23 +15,6 @@ const REGISTRY: &[u8] = b"/registry/";
 /// The folders below [`REGISTRY`], each with the name of its kind for `kvctl kube`.
 const KINDS: [(&str, &str); 2] =
     [("namespaces/", "namespace"), ("apiextensions.k8s.io/customresourcedefinitions/", "crd")];
-/// Rollouts, CronJobs and drains delete these all the time, and not all of them have an owner.
-const ROUTINE_FOLDERS: [&str; 14] = [
-    "pods/",
-    "replicasets/",
-    "jobs/",
-    "events/",
-    "leases/",
-    "masterleases/",
-    "services/endpoints/",
-    "ipaddresses/",
-    "persistentvolumes/",
-    "volumeattachments/",
-    "certificatesigningrequests/",
-    "cilium.io/ciliumidentities/",
-    "crd.projectcalico.org/ipamhandles/",
-    "crd.projectcalico.org/ipamblocks/",
-];
 /// A longer pause ends a burst, as it ends an incident of `kvctl kube`.
 const PAUSE_MS: u64 = 10_000;
 
@@ -164,9 +148,8 @@ impl Visitor for Search {
 
 /// True if the change deletes an object that Kubernetes would not delete by itself.
 fn deletes_object(record: &Record) -> bool {
-    let is_routine = |path: &[u8]| ROUTINE_FOLDERS.iter().any(|it| path.starts_with(it.as_bytes()));
     record.is_delete
-        && record.key().strip_prefix(REGISTRY).is_some_and(|path| !is_routine(path))
+        && record.key().strip_prefix(REGISTRY).is_some_and(|path| RoutineKind::of(path).is_none())
         && !Metadata::of(&record.previous).has_owner
 }
 

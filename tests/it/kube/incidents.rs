@@ -140,3 +140,46 @@ fn a_workload_does_not_come_back_before_its_claim() {
         "persistentvolume/disk\npersistentvolumeclaim/data-db-0 in shop\nstatefulset.apps/db in shop\n"
     );
 }
+
+#[test]
+fn a_bound_volume_and_a_node_start_an_incident_and_bookkeeping_does_not() {
+    let in_phase = |phase: &str| json!({ "status": { "phase": phase } });
+    for (path, kind, object, starts) in [
+        ("persistentvolumes/disk", "v1/PersistentVolume", in_phase("Bound"), true),
+        ("persistentvolumes/disk", "v1/PersistentVolume", in_phase("Released"), false),
+        ("minions/pi4", "v1/Node", json!({}), true),
+        (
+            "crd.projectcalico.org/ipamhandles/pod",
+            "crd.projectcalico.org/v1/IPAMHandle",
+            json!({}),
+            false,
+        ),
+        ("cilium.io/ciliumidentities/7", "cilium.io/v2/CiliumIdentity", json!({}), false),
+    ] {
+        let cluster = start(Target::Kvd);
+        let at = &cluster.endpoint(0);
+        store(at, path, kind, object);
+        write(at, &format!("del /registry/{path}"));
+        assert_eq!(kvctl(at, "kube incidents -w json").ok().contains("deleted"), starts, "{path}");
+    }
+}
+
+#[test]
+fn the_records_of_a_network_plugin_come_back_only_with_their_definition() {
+    let cluster = start(Target::Kvd);
+    let at = &cluster.endpoint(0);
+    let path = "apiextensions.k8s.io/customresourcedefinitions/ipamblocks.crd.projectcalico.org";
+    let spec = json!({ "group": "crd.projectcalico.org", "names": { "plural": "ipamblocks", "kind": "IPAMBlock" } });
+    store(at, path, "apiextensions.k8s.io/v1/CustomResourceDefinition", json!({ "spec": spec }));
+    store(
+        at,
+        "crd.projectcalico.org/ipamblocks/first",
+        "crd.projectcalico.org/v1/IPAMBlock",
+        json!({}),
+    );
+
+    write(at, "del /registry/crd.projectcalico.org/ipamblocks/first");
+    assert_eq!(kvctl(at, "kube undelete --since 1h -A --dry-run").ok(), "");
+    write(at, &format!("del /registry/{path}"));
+    assert!(kvctl(at, "kube undelete --since 1h -A --dry-run").ok().contains("/first"));
+}

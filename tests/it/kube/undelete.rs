@@ -97,11 +97,18 @@ fn a_definition_brings_its_resources_and_an_owner_its_secrets() {
     let owned =
         json!({ "metadata": { "ownerReferences": [{ "controller": true, "uid": "uid-one" }] } });
     store(at, "secrets/shop/key", "v1/Secret", owned.clone());
-    store(at, "configmaps/shop/derived", "v1/ConfigMap", owned.clone());
-    delete(at, "example.org/ secrets/ configmaps/");
+    store(at, "configmaps/shop/monitors", "v1/ConfigMap", owned.clone());
+    store(at, "services/specs/shop/monitor", "v1/Service", owned.clone());
+    store(at, "daemonsets/shop/derived", "apps/v1/DaemonSet", owned.clone());
+    delete(at, "configmaps/ services/ daemonsets/");
+    assert_eq!(kvctl(at, "kube undelete --since 1h -A").ok(), "", "their owner is still there");
+    store(at, "configmaps/shop/monitors", "v1/ConfigMap", owned.clone());
+    store(at, "services/specs/shop/monitor", "v1/Service", owned.clone());
+    store(at, "daemonsets/shop/derived", "apps/v1/DaemonSet", owned.clone());
+    delete(at, "example.org/ secrets/ configmaps/ services/ daemonsets/");
     assert_eq!(
         printed(&kvctl(at, "kube undelete widget one -n shop").ok()),
-        "Secret/key Widget/one"
+        "Secret/key ConfigMap/monitors Service/monitor Widget/one"
     );
 
     store(at, "example.org/widgets/shop/one", "example.org/v1/Widget", json!({}));

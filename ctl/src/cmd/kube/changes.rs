@@ -184,7 +184,9 @@ impl Deleted {
             };
             // The key names the object, so one that cannot be read is listed, too.
             if !with_all
-                && decoder.try_decode(before, Detail::Metadata).is_ok_and(|it| it.is_routine())
+                && decoder
+                    .try_decode(before, Detail::Metadata)
+                    .is_ok_and(|it| it.is_routine(&place.path()))
             {
                 hidden += 1;
                 return Ok(());

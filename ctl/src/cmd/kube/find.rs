@@ -112,7 +112,7 @@ impl<'a> Finder<'a> {
         }
 
         let first =
-            chosen.iter().filter(|it| it.version.is_some()).map(|it| it.deletion.revision).min();
+            chosen.iter().filter(|it| !it.deletion.is_routine).map(|it| it.deletion.revision).min();
         if let (Some(first), When::Time(_)) = (first, since) {
             // At a second run, a time such as '5m' is another moment.
             findings.notes.push(format!("to repeat this later, write --since {first}"));
@@ -178,11 +178,11 @@ impl<'a> Finder<'a> {
         let paths: BTreeSet<_> = chosen.iter().map(|it| &it.deletion.path).collect();
         let ids: BTreeSet<_> = chosen
             .iter()
-            .filter(|it| it.version.is_some())
+            .filter(|it| !it.deletion.is_routine)
             .filter_map(|it| it.cause.incident)
             .collect();
         others.retain(|it| {
-            it.version.is_some()
+            !it.deletion.is_routine
                 && !paths.contains(&it.deletion.path)
                 && it.cause.incident.is_some_and(|id| ids.contains(&id))
         });
@@ -314,7 +314,7 @@ fn note_other_deletions(all: &Deletions<'_>, chosen: &[&Entry], findings: &mut F
 
 /// Names those that are not routine. `None` if there are none.
 fn names_of<'e>(entries: impl IntoIterator<Item = &'e Entry>) -> Option<String> {
-    let listed = entries.into_iter().filter(|it| it.version.is_some());
+    let listed = entries.into_iter().filter(|it| !it.deletion.is_routine);
     let names: Vec<_> = listed.map(|it| it.deletion.name.clone()).collect();
     (!names.is_empty()).then(|| name_some(&names))
 }

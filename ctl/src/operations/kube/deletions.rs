@@ -35,7 +35,7 @@ pub(crate) struct Deletions<'a> {
 pub(crate) struct Entry {
     pub(crate) deletion: Deletion,
     pub(crate) cause: Cause,
-    /// `None` for a routine object.
+    /// `None` for a routine object that never comes back.
     pub(crate) version: Option<KeyValue>,
     pub(crate) create_revision: i64,
     /// False if it was read only to tell whether the period cuts an incident.
@@ -202,8 +202,14 @@ impl<'a> Deletions<'a> {
         let Versions { key, before, after } = versions;
         let place = self.decoder.place(key)?;
         let before = before.as_ref()?;
+        // Whether a volume is bound is in its status.
+        let detail = if place.folder == "persistentvolumes" {
+            Detail::WithoutManagedFields
+        } else {
+            Detail::Metadata
+        };
         // An encrypted object shows only that its key is gone.
-        let decode = |kv: &KeyValue| self.decoder.try_decode(kv, Detail::Metadata).ok();
+        let decode = |kv: &KeyValue| self.decoder.try_decode(kv, detail).ok();
         let remaining = after.as_ref().filter(|it| it.create_revision == before.create_revision);
         let new = remaining.and_then(decode);
         let is_alive = remaining.is_some() && new.as_ref().is_none_or(Object::is_alive);
@@ -226,8 +232,10 @@ impl<'a> Deletions<'a> {
             self.terminating.insert(key.clone(), self.entries.len());
         }
         let deletion = Deletion::new(place, old.as_ref(), revision, is_under_way);
+        let may_come_back =
+            !deletion.is_routine || old.as_ref().is_some_and(Object::may_hold_state);
         self.entries.push(Entry {
-            version: (!deletion.is_routine).then(|| detached(before)),
+            version: may_come_back.then(|| detached(before)),
             deletion,
             cause: Cause { incident: None, requested: revision },
             create_revision: before.create_revision,

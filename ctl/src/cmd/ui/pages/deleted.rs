@@ -52,7 +52,7 @@ async fn content(visit: &mut Visit<'_>, since: &str) -> Result<Markup, Failure> 
 
     let objects = latest(all.entries.iter().filter(|it| it.is_in_period));
     let (mut listed, routine): (Vec<_>, Vec<_>) =
-        objects.into_iter().partition(|it| it.version.is_some());
+        objects.into_iter().partition(|it| !it.deletion.is_routine);
     listed.sort_by_key(|it| Reverse(it.deletion.revision));
     let first = visit.query.text("from").parse().unwrap_or(0);
     let rows = listed
