@@ -40,6 +40,15 @@ const KEPT_IN_ROLLBACK: [(&str, &str); 6] = [
     ("PersistentVolumeClaim", "/metadata/annotations/pv.kubernetes.io~1bound-by-controller"),
     ("PersistentVolumeClaim", "/spec/volumeName"),
 ];
+/// Fields that the API server refuses to change once they are set. An object that is created again gets new values.
+const IMMUTABLE: [(&str, &str); 6] = [
+    ("Node", "/spec/podCIDR"),
+    ("Node", "/spec/podCIDRs"),
+    ("Node", "/spec/providerID"),
+    ("Service", "/spec/clusterIP"),
+    ("Service", "/spec/clusterIPs"),
+    ("Service", "/spec/healthCheckNodePort"),
+];
 pub(crate) const POLICY: &str = "/spec/persistentVolumeReclaimPolicy";
 
 /// Returns the manifest of an object that is created again.
@@ -132,7 +141,13 @@ pub fn rollback(earlier: &Object, present: &Object) -> Result<(Value, Vec<String
 pub(crate) fn kept_in_rollback(earlier: &Object, present: &Object) -> Vec<&'static str> {
     let kept = KEPT_IN_ROLLBACK.iter().filter(|(kind, _)| kind.is_empty() || present.is(kind));
     let would_delete = present.is("PersistentVolume") && earlier.text(POLICY) != "Retain";
-    kept.map(|(_, pointer)| *pointer).chain(would_delete.then_some(POLICY)).collect()
+    let immutable = IMMUTABLE
+        .iter()
+        .filter(|(kind, pointer)| present.is(kind) && present.json.pointer(pointer).is_some());
+    kept.chain(immutable)
+        .map(|(_, pointer)| *pointer)
+        .chain(would_delete.then_some(POLICY))
+        .collect()
 }
 
 /// Sets the field at a JSON pointer, and creates the objects around it.

@@ -4,7 +4,7 @@ use serde_json::Value;
 
 use crate::Object;
 use crate::findings::{Chosen, Deleted, Surroundings};
-use crate::manifest::{POLICY, manifest};
+use crate::manifest::{POLICY, kept_in_rollback, manifest};
 use crate::object::remove;
 
 pub(crate) const MADE_AGAIN: &str = "controllers make them again";
@@ -144,6 +144,15 @@ fn runs_once(object: &Object, deleted: &[Deleted]) -> bool {
 }
 
 fn has_finished(object: &Object) -> bool {
+    // A resource that serves uses the same words for its last update.
+    let is_serving = |condition: &Value| {
+        (condition["type"] == "Available" || condition["type"] == "Healthy")
+            && condition["status"] == "True"
+    };
+    if object.list("/status/conditions").iter().any(is_serving) {
+        return false;
+    }
+
     let status = &object.json["status"];
     let says_so = |word: &Value| {
         FINISHED.iter().any(|it| word.as_str().is_some_and(|word| word.eq_ignore_ascii_case(it)))
@@ -160,10 +169,8 @@ fn has_finished(object: &Object) -> bool {
 pub(crate) fn differs(old: &Object, new: &Object) -> bool {
     let content = |object: &Object| {
         let mut json = manifest(object);
-        // The API server gives each new Service another address, which cannot be changed.
-        if object.is("Service") {
-            remove(&mut json, "/spec/clusterIP");
-            remove(&mut json, "/spec/clusterIPs");
+        for pointer in kept_in_rollback(old, new) {
+            remove(&mut json, pointer);
         }
         json
     };

@@ -91,6 +91,9 @@ fn what_runs_once_comes_back_only_with_the_command_that_the_plan_gives() {
     fill(at);
     let done = json!({ "status": { "conditions": [{ "type": "Completed", "status": "True" }] } });
     store(at, "example.org/widgets/shop/restore", "example.org/v1/Widget", done);
+    let conditions = ["Completed", "Available"].map(|it| json!({ "type": it, "status": "True" }));
+    let serving = json!({ "status": { "conditions": conditions } });
+    store(at, "example.org/widgets/shop/one", "example.org/v1/Widget", serving);
     store(at, "jobs/shop/erase", "batch/v1/Job", json!({}));
     write(at, "del /registry/example.org/ /registry/k");
 
@@ -182,4 +185,22 @@ fn the_records_of_a_network_plugin_come_back_only_with_their_definition() {
     assert_eq!(kvctl(at, "kube undelete --since 1h -A --dry-run").ok(), "");
     write(at, &format!("del /registry/{path}"));
     assert!(kvctl(at, "kube undelete --since 1h -A --dry-run").ok().contains("/first"));
+}
+
+#[test]
+fn what_cannot_be_changed_is_neither_a_difference_nor_rolled_back() {
+    let cluster = start(Target::Kvd);
+    let at = &cluster.endpoint(0);
+    fill(at);
+    for (path, kind, words, field) in [
+        ("services/specs/shop/web", "v1/Service", "svc web -n shop", "clusterIP"),
+        ("minions/pi4", "v1/Node", "node pi4", "podCIDR"),
+    ] {
+        let old = store(at, path, kind, json!({ "spec": { field: "old" } }));
+        write(at, &format!("del /registry/{path}"));
+        store(at, path, kind, json!({ "spec": { field: "new" } }));
+        assert!(!kvctl(at, &format!("kube undelete {words}")).err.contains("rollback"));
+        let manifest = kvctl(at, &format!("kube rollback {words} --to {old}")).ok();
+        assert!(manifest.contains(&format!("{field}: new")), "{manifest}");
+    }
 }
