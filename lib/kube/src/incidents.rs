@@ -3,7 +3,8 @@
 //! A deletion belongs to the incident in which the deletion of its namespace, CRD, owner or Helm release was
 //! requested. Any other joins the latest incident, or starts a new one after a pause of more than 10 seconds.
 //!
-//! Routine deletions and hooks neither start an incident nor keep one open.
+//! Routine deletions and hooks neither start an incident nor keep one open. An object that is newer than an incident
+//! does not keep it open either, or a trickle of temporary objects would join all incidents into one.
 
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
@@ -35,6 +36,7 @@ pub struct Deletion {
     pub is_release_record: bool,
     pub is_routine: bool,
     pub can_start_incident: bool,
+    pub create_revision: i64,
     pub revision: i64,
     pub time_ms: i64,
     /// The revision at which the deletion ended. `None` while the object is terminating.
@@ -77,8 +79,12 @@ pub fn group<'a>(deletions: impl IntoIterator<Item = &'a Deletion>) -> Vec<Cause
             requested: deletion.revision,
         });
 
+        let is_newer = cause.incident.is_some_and(|incident| deletion.create_revision > incident);
         // The stragglers of a slow namespace do not reopen its incident for unrelated deletions.
-        if deletion.can_start_incident && (inherited.is_none() || cause.incident == ongoing) {
+        if deletion.can_start_incident
+            && !is_newer
+            && (inherited.is_none() || cause.incident == ongoing)
+        {
             latest = cause.incident.map(|incident| (incident, deletion.time_ms)).or(latest);
         }
 
@@ -242,6 +248,19 @@ mod tests {
         let deletions = [1, 6, 16, 27, 28].map(|second| secret(second, "shop"));
         assert_eq!(incidents(&deletions), [1, 1, 1, 27, 27]);
         assert_eq!(summary(&[&deletions[0], &deletions[1]]), "Secret shop/s1, 1 Secret");
+    }
+
+    #[test]
+    fn a_trickle_of_temporary_objects_does_not_join_incidents() {
+        let temporary = |second| Deletion { create_revision: second - 2, ..secret(second, "ci") };
+        let deletions = [
+            secret(1, "shop"),
+            temporary(8),
+            temporary(16),
+            secret(24, "shop"),
+            secret(32, "shop"),
+        ];
+        assert_eq!(incidents(&deletions), [1, 1, 16, 16, 16]);
     }
 
     #[test]

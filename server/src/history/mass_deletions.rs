@@ -4,6 +4,7 @@
 use std::ops::ControlFlow;
 
 use base::routine_kinds::RoutineKind;
+use prost::Message as _;
 use proto::kvdpb::{Author, Moment};
 
 use super::History;
@@ -85,13 +86,15 @@ struct Request {
     keys: u64,
     /// The keys that are objects of Kubernetes, other than routine ones.
     objects: u64,
+    /// True if one of them is older than the burst. Only such an object keeps it going.
+    has_older_object: bool,
     /// The first namespace or definition whose deletion it has begun.
     container: Option<Deleted>,
 }
 
 impl Search {
     fn end_request(&mut self) {
-        let Request { revision, time_ms, author, keys, objects, container } =
+        let Request { revision, time_ms, author, keys, objects, has_older_object, container } =
             std::mem::take(&mut self.request);
         let is_large = keys >= self.keys_min;
         let what = match container {
@@ -107,11 +110,12 @@ impl Search {
         }
 
         if self.burst.objects == 0 || time_ms.abs_diff(self.burst.last_ms) > PAUSE_MS {
-            self.burst = Burst { first_revision: revision, ..Burst::default() };
+            self.burst = Burst { first_revision: revision, last_ms: time_ms, objects: 0 };
+        } else if has_older_object {
+            self.burst.last_ms = time_ms;
         }
         let was_announced = self.burst.objects >= self.keys_min;
         self.burst.objects += objects;
-        self.burst.last_ms = time_ms;
         if !was_announced && self.burst.objects >= self.keys_min {
             let what = Deleted::Objects(self.burst.objects);
             self.found.push(MassDeletion { revision: self.burst.first_revision, author, what });
@@ -136,7 +140,12 @@ impl Visitor for Search {
         }
 
         self.request.keys += u64::from(record.is_delete);
-        self.request.objects += u64::from(deletes_object(&record));
+        if deletes_object(&record) {
+            let created =
+                proto::KeyValue::decode(&record.previous[..]).map_or(0, |kv| kv.create_revision);
+            self.request.objects += 1;
+            self.request.has_older_object |= created < self.burst.first_revision;
+        }
         if self.request.container.is_none() {
             self.request.container = deleted_container(&record);
         }

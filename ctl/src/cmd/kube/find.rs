@@ -189,7 +189,8 @@ impl<'a> Finder<'a> {
 
         let present =
             read_present(self.source, others.iter().filter_map(|it| it.version.clone())).await?;
-        let is_back = |entry: &Entry, kv: &KeyValue| kv.create_revision != entry.create_revision;
+        let is_back =
+            |entry: &Entry, kv: &KeyValue| kv.create_revision != entry.deletion.create_revision;
         let gone = others
             .into_iter()
             .zip(present)
@@ -227,8 +228,10 @@ impl<'a> Finder<'a> {
         findings.has_left_out = all.has_left_out();
 
         let version = target.require(self.source, Some(at)).await?;
-        let existed =
-            all.entries.iter().filter(|it| it.is_in_period && it.create_revision <= revision);
+        let existed = all
+            .entries
+            .iter()
+            .filter(|it| it.is_in_period && it.deletion.create_revision <= revision);
         let (own, others): (Vec<_>, Vec<_>) =
             latest(existed).into_iter().partition(|it| self.is_of(it, &version));
         let mut chosen = deleted_with(&self.decoder.require(&version, Detail::All)?, others);

@@ -37,7 +37,6 @@ pub(crate) struct Entry {
     pub(crate) cause: Cause,
     /// `None` for a routine object that never comes back.
     pub(crate) version: Option<KeyValue>,
-    pub(crate) create_revision: i64,
     /// False if it was read only to tell whether the period cuts an incident.
     pub(crate) is_in_period: bool,
     is_time_unreliable: bool,
@@ -190,7 +189,7 @@ impl<'a> Deletions<'a> {
         }
 
         // The history has the more exact versions.
-        let identity = |it: &Entry| (it.deletion.path.clone(), it.create_revision);
+        let identity = |it: &Entry| (it.deletion.path.clone(), it.deletion.create_revision);
         let known: BTreeSet<_> = self.entries.iter().map(identity).collect();
         self.entries
             .extend(compared.entries.into_iter().filter(|it| !known.contains(&identity(it))));
@@ -236,9 +235,8 @@ impl<'a> Deletions<'a> {
             !deletion.is_routine || old.as_ref().is_some_and(Object::may_hold_state);
         self.entries.push(Entry {
             version: may_come_back.then(|| detached(before)),
-            deletion,
+            deletion: Deletion { create_revision: before.create_revision, ..deletion },
             cause: Cause { incident: None, requested: revision },
-            create_revision: before.create_revision,
             is_in_period: true,
             is_time_unreliable: false,
         });
