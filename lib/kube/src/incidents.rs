@@ -19,6 +19,8 @@ use crate::resources::{DEFINITIONS, Place, counted};
 const PAUSE_MS: u64 = 10_000;
 /// Kinds that a summary names before it counts the rest.
 const KINDS_MAX: usize = 3;
+/// The kinds whose loss matters most.
+const NAMED_FIRST: [&str; 3] = ["Namespace", "PersistentVolumeClaim", "PersistentVolume"];
 
 /// The beginning of one object's deletion.
 #[derive(Clone, Debug, Default)]
@@ -194,20 +196,24 @@ impl Deletion {
 #[must_use]
 pub fn summary(deletions: &[&Deletion]) -> String {
     let listed = || deletions.iter().filter(|it| !it.is_routine);
-    let Some(subject) = listed().find(|it| it.as_container().is_some()).or(listed().next()) else {
+    let Some(subject) = listed().min_by_key(|it| {
+        (it.kind != "Namespace", it.as_container().is_none(), precedence(&it.kind))
+    }) else {
         return String::new();
     };
 
-    // Workloads come first, because users know an application by them.
+    // Of the other kinds, workloads come first, because users know an application by them.
     let mut counts = BTreeMap::new();
     for other in listed().filter(|it| it.path != subject.path) {
-        *counts.entry((Reverse(rank(&other.kind)), other.kind.as_str())).or_insert(0) += 1;
+        *counts
+            .entry((precedence(&other.kind), Reverse(rank(&other.kind)), other.kind.as_str()))
+            .or_insert(0) += 1;
     }
     if counts.is_empty() {
         return subject.title();
     }
 
-    let named = counts.iter().take(KINDS_MAX).map(|((_, kind), count)| counted(*count, kind));
+    let named = counts.iter().take(KINDS_MAX).map(|((_, _, kind), count)| counted(*count, kind));
     let named = named.collect::<Vec<_>>().join(", ");
     let more = match counts.values().skip(KINDS_MAX).sum::<usize>() {
         0 => String::new(),
@@ -215,6 +221,10 @@ pub fn summary(deletions: &[&Deletion]) -> String {
     };
     let separator = if subject.as_container().is_some() { ":" } else { "," };
     format!("{}{separator} {named}{more}", subject.title())
+}
+
+fn precedence(kind: &str) -> usize {
+    NAMED_FIRST.iter().position(|first| *first == kind).unwrap_or(NAMED_FIRST.len())
 }
 
 #[cfg(test)]
@@ -276,6 +286,24 @@ mod tests {
             secret(18, "shop"),
         ];
         assert_eq!(incidents(&deletions), [0, 0, 2, 2, 18]);
+    }
+
+    #[test]
+    fn a_summary_begins_with_namespaces_and_claims() {
+        let deletions = [
+            ("cronjobs/data/dump", "CronJob"),
+            ("secrets/data/key", "Secret"),
+            ("persistentvolumeclaims/data/db", "PersistentVolumeClaim"),
+            ("namespaces/data", "Namespace"),
+            ("namespaces/shop", "Namespace"),
+        ];
+        let deletions = deletions.map(|(path, kind)| deleted(1, path, kind, json!({})));
+        let all = deletions.each_ref();
+        assert_eq!(
+            summary(&all),
+            "Namespace data: 1 Namespace, 1 PersistentVolumeClaim, 1 CronJob and 1 more"
+        );
+        assert_eq!(summary(&all[..3]), "PersistentVolumeClaim data/db, 1 CronJob, 1 Secret");
     }
 
     #[test]

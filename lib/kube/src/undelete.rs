@@ -43,6 +43,8 @@ pub struct Plan {
     pub run_once: Vec<String>,
     /// For each object that was created again with other content: the arguments that show or restore the old.
     pub differing: Vec<String>,
+    /// The lines that list what else was deleted at about that time.
+    pub neighbours: Vec<String>,
     /// For the user: what is left out or changed, and what is lost.
     pub notes: Vec<String>,
     /// What holds only if the manifests are given to `kubectl apply`.

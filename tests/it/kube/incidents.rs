@@ -37,7 +37,10 @@ fn an_incident_is_listed_planned_and_named_when_only_a_part_is_chosen() {
     assert!(manifests.contains("size: 1") && !manifests.contains("migrate"), "{manifests}");
     let plan = kvctl(at, &format!("kube undelete --incident {id} --dry-run")).err;
     assert!(plan.contains(&format!("\n{id:<8}  shop       create  secret/db\n")), "{plan}");
-    kvctl(at, &format!("kube undelete --incident {cut}")).fails_with("has no incident");
+    for revision in [id + 1, cut, cut + 2] {
+        assert_eq!(kvctl(at, &format!("kube undelete --incident {revision} --dry-run")).err, plan);
+    }
+    kvctl(at, &format!("kube undelete --incident {}", id - 1)).fails_with("has no incident");
 
     let whole = format!("undelete --incident {id} --apply");
     for part in [
@@ -64,6 +67,21 @@ fn the_last_incident_leaves_an_earlier_deletion_alone() {
     assert_eq!(planned("--last"), "deployment.apps/web in shop\n");
     assert_eq!(planned(&format!("--incident {first}")), "secret/db in shop\n");
     assert_eq!(planned("--since 1h -A"), "secret/db in shop\ndeployment.apps/web in shop\n");
+
+    for (words, neighbour) in [
+        ("--last".to_owned(), format!("earlier, incident {first}: Secret shop/db\n")),
+        (
+            format!("--incident {first}"),
+            format!("later, incident {}: Deployment shop/web\n", first + 1),
+        ),
+    ] {
+        let notes = kvctl(at, &format!("kube undelete {words} --dry-run")).err;
+        let (_, below) = notes.split_once(&neighbour).expect(&notes);
+        let (_, wider) = below.lines().next().unwrap().split_once("undelete ").unwrap();
+        assert_eq!(planned(wider), planned("--since 1h -A"));
+    }
+    password(at, "b2xk");
+    assert!(!kvctl(at, "kube undelete --last --dry-run").err.contains("Also deleted"));
 }
 
 #[test]

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 
 use base::suggest;
-use base::text::{now_ms, shell_word};
+use base::text::shell_word;
 use kube::findings::Chosen;
 use kube::resources::Resource;
 use kube::selector::Selector;
@@ -13,18 +13,15 @@ use kube::{Detail, Object};
 use proto::KeyValue;
 use proto::kvdpb::{Change, ChangesRequest, Moment};
 
-use super::failed;
-use super::findings::{Findings, Wanted, read_present};
+use super::findings::{Findings, Wanted, still_gone};
 use super::selection::{Namespaces, Selection, Target};
+use super::{failed, neighbours};
 use crate::arguments::moment::{When, after_revision};
 use crate::failure::Failure;
 use crate::format::changes::{Versions, time_of};
 use crate::operations::history::{ChangePages, HistoryReader, note_gaps};
 use crate::operations::kube::deletions::{self, Deletions, Entry, latest};
 use crate::operations::kube::store::{Decoder, Source};
-
-/// The last incident is looked for in this time first, because reading the whole history takes long.
-const RECENT_MS: i64 = 3_600_000;
 
 pub(super) struct Finder<'a> {
     pub(super) selection: &'a Selection,
@@ -44,10 +41,9 @@ impl<'a> Finder<'a> {
     }
 
     pub(super) async fn last_incident(&mut self) -> Result<i64, Failure> {
-        for after in [Some(Moment { revision: 0, time_ms: now_ms() - RECENT_MS }), None] {
-            if let Some(incident) = self.read(after, None).await?.incidents().first() {
-                return Ok(incident.id);
-            }
+        let mut reader = deletions::reader(self.source, self.decoder);
+        if let Some(id) = deletions::last_incident(self.decoder, &mut reader).await? {
+            return Ok(id);
         }
         Err(failed(format!(
             "the history has no incident; '{}' also lists routine deletions",
@@ -55,18 +51,25 @@ impl<'a> Finder<'a> {
         )))
     }
 
+    /// `id` may be any revision of the incident.
     pub(super) async fn by_incident(&mut self, id: i64) -> Result<Findings, Failure> {
         let after = When::Revision(id).before();
         let all = self.read(Some(after), None).await?;
-        let Some(incident) = all.incidents().into_iter().find(|it| it.id == id) else {
+        let Some(incident) = all.incident_at(id) else {
             note_gaps(&all.gaps, false);
             return Err(failed(format!(
                 "the history has no incident {id}; '{}' lists those that it has",
                 suggest::kube("incidents")
             )));
         };
+        if incident.id < id {
+            let first_revision = incident.id;
+            drop(all);
+            return Box::pin(self.by_incident(first_revision)).await;
+        }
 
         let mut findings = Findings {
+            neighbours: neighbours::of(&incident.entries, &all, self.source).await?,
             is_incomplete: note_gaps(&all.gaps, true),
             has_left_out: all.has_left_out(),
             ..Findings::default()
@@ -187,15 +190,7 @@ impl<'a> Finder<'a> {
                 && it.cause.incident.is_some_and(|id| ids.contains(&id))
         });
 
-        let present =
-            read_present(self.source, others.iter().filter_map(|it| it.version.clone())).await?;
-        let is_back =
-            |entry: &Entry, kv: &KeyValue| kv.create_revision != entry.deletion.create_revision;
-        let gone = others
-            .into_iter()
-            .zip(present)
-            .filter(|(entry, kv)| !kv.as_ref().is_some_and(|kv| is_back(entry, kv)));
-        let gone: Vec<_> = gone.map(|(entry, _)| entry).collect();
+        let gone = still_gone(self.source, others).await?;
 
         let names = |id| names_of(gone.iter().copied().filter(|it| it.cause.incident == Some(id)));
         Ok(ids.into_iter().filter_map(|id| Some((id, names(id)?))).collect())
@@ -251,6 +246,7 @@ impl<'a> Finder<'a> {
 
         // `kubectl delete -f` and `helm uninstall` delete many objects besides a namespace or a definition.
         chosen.extend(own);
+        findings.neighbours = neighbours::of(&chosen, &all, self.source).await?;
         for (id, names) in self.rest_of_incidents(&chosen, all.entries.iter().collect()).await? {
             findings.notes.push(format!(
                 "left out, but deleted in the same incident: {names}. To bring back all of it: {}",

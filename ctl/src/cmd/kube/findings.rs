@@ -38,6 +38,8 @@ pub(super) struct Findings {
     /// The names of the chosen objects that controllers make again.
     pub(super) routine: Vec<String>,
     pub(super) notes: Vec<String>,
+    /// The lines that list what else was deleted at about that time.
+    pub(super) neighbours: Vec<String>,
     /// True if the history has a gap that may hide deletions.
     pub(super) is_incomplete: bool,
     /// True if objects are missing that are excluded, purged, or encrypted with KMS.
@@ -120,6 +122,23 @@ impl Findings {
         }
         Ok(deleted)
     }
+}
+
+/// Returns the deletions that are not routine, and whose objects have not been created again.
+pub(super) async fn still_gone<'e>(
+    source: &mut Source,
+    mut entries: Vec<&'e Entry>,
+) -> Result<Vec<&'e Entry>, Failure> {
+    entries.retain(|it| !it.deletion.is_routine);
+    let present = read_present(source, entries.iter().filter_map(|it| it.version.clone())).await?;
+    let gone = entries.into_iter().zip(present).filter(|(entry, present)| match present {
+        Some(kv) => {
+            kv.create_revision == entry.deletion.create_revision
+                && (entry.deletion.ended.is_none() || entry.deletion.is_release_record)
+        }
+        None => true,
+    });
+    Ok(gone.map(|(entry, _)| entry).collect())
 }
 
 /// Returns what the keys of these versions hold now. The sizes of the versions limit the size of each request.

@@ -56,6 +56,11 @@ impl Incidents {
         if incidents.is_empty() {
             print::kvctl_note("there was no incident in this time; --since looks further back");
         }
+        if all.entries.iter().any(|it| it.is_in_period && it.deletion.uid.is_empty()) {
+            print::kvctl_note(
+                "some deleted objects cannot be read; if they are encrypted, add --encryption-config FILE",
+            );
+        }
         let has_gap = note_gaps(&all.gaps, false);
         decoder.finish(has_gap)
     }

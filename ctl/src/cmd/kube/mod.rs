@@ -10,6 +10,7 @@ mod findings;
 mod get;
 mod incidents;
 mod kubectl;
+mod neighbours;
 mod proxy;
 mod repair;
 mod restore;

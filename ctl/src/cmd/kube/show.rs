@@ -63,6 +63,12 @@ fn commands(plan: &Plan) {
             print::note(&format!("  {}", suggest::kube(command)));
         }
     }
+    if !plan.neighbours.is_empty() {
+        print::note(
+            "Also deleted, but not in this plan. Each command adds that and all in between:",
+        );
+        plan.neighbours.iter().for_each(|line| print::note(&format!("  {line}")));
+    }
 }
 
 pub(super) fn manifests(plan: &Plan) -> Result<(), Failure> {

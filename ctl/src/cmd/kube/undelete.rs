@@ -47,7 +47,7 @@ pub(super) struct Undelete {
     /// Bring back the latest incident
     #[arg(long, group = "deletions")]
     last: bool,
-    /// Bring back this incident, as 'kvctl kube incidents' lists it
+    /// Bring back this incident, as 'kvctl kube incidents' lists it, or the one with this revision
     #[arg(long, value_name = "NUMBER", value_parser = clap::value_parser!(i64).range(1..), group = "deletions")]
     incident: Option<i64>,
     /// Bring back what was deleted from this moment on
@@ -191,6 +191,7 @@ impl Undelete {
 
         let mut plan = kube::undelete::plan(deleted, findings.routine, &now);
         plan.notes = [findings.notes, plan.notes].concat();
+        plan.neighbours = findings.neighbours;
         Ok(Planned {
             plan,
             revision,

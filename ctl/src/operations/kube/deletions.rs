@@ -12,6 +12,7 @@ use proto::KeyValue;
 use proto::kvdpb::{Change, ChangesRequest, Gap, KeyRange, Moment};
 
 use super::store::{Decoder, Source};
+use crate::arguments::moment::after_revision;
 use crate::failure::Failure;
 use crate::format::changes::Versions;
 use crate::keys::Keys;
@@ -62,6 +63,13 @@ impl Entry {
 }
 
 impl Incident<'_> {
+    /// Returns the revisions at which its deletions began and ended.
+    fn revisions(&self) -> impl Iterator<Item = i64> {
+        self.entries
+            .iter()
+            .flat_map(|it| it.deletion.ended.into_iter().chain([it.deletion.revision]))
+    }
+
     pub(crate) fn summary(&self) -> String {
         let deletions: Vec<_> = self.entries.iter().map(|it| &it.deletion).collect();
         incidents::summary(&deletions)
@@ -94,6 +102,43 @@ pub(crate) async fn first_change(
             return Ok(Some(first));
         }
         pages.limit_next_page(1);
+    }
+    Ok(None)
+}
+
+/// Reads the history backwards until it finds an incident, and returns its number.
+pub(crate) async fn last_incident(
+    decoder: &Decoder,
+    reader: &mut HistoryReader<'_>,
+) -> Result<Option<i64>, Failure> {
+    let Keys { key, range_end } = decoder.below("");
+    let request = ChangesRequest {
+        key,
+        range_end,
+        newest_first: true,
+        with_values: true,
+        ..Default::default()
+    };
+    let mut pages = ChangePages::new(request);
+    while let Some(changes) = pages.next(reader).await? {
+        for change in changes {
+            let mut alone = Deletions::new(decoder);
+            let entry = alone.add(&Versions::of(&change)?, change.revision);
+            if !entry.is_some_and(|it| it.deletion.can_start_incident) {
+                continue;
+            }
+
+            // What precedes this deletion decides which incident it belongs to.
+            let has_time = change.time_ms > LOOK_BACK_MS && !change.is_time_unreliable;
+            let earlier =
+                has_time.then_some(Moment { revision: 0, time_ms: change.time_ms - LOOK_BACK_MS });
+            let mut all = Deletions::new(decoder);
+            all.read_span(reader, [earlier, Some(after_revision(change.revision))], true).await?;
+            all.find_causes();
+            if let Some(incident) = all.incidents().first() {
+                return Ok(Some(incident.id));
+            }
+        }
     }
     Ok(None)
 }
@@ -141,9 +186,13 @@ impl<'a> Deletions<'a> {
             all.read_span(reader, [until, None], false).await?;
         }
 
-        let causes = incidents::group(all.entries.iter().map(|it| &it.deletion));
-        all.entries.iter_mut().zip(causes).for_each(|(entry, cause)| entry.cause = cause);
+        all.find_causes();
         Ok(all)
+    }
+
+    pub(crate) fn find_causes(&mut self) {
+        let causes = incidents::group(self.entries.iter().map(|it| &it.deletion));
+        self.entries.iter_mut().zip(causes).for_each(|(entry, cause)| entry.cause = cause);
     }
 
     async fn read_span(
@@ -245,14 +294,27 @@ impl<'a> Deletions<'a> {
 
     /// Returns the incidents that reach into the period, the newest first.
     pub(crate) fn incidents(&self) -> Vec<Incident<'_>> {
+        let mut incidents = self.all_incidents();
+        incidents.retain(|it| it.entries.iter().any(|entry| entry.is_in_period));
+        incidents
+    }
+
+    /// Returns the incident with a deletion that began or ended at this revision, or else the newest that spans it.
+    pub(crate) fn incident_at(&self, revision: i64) -> Option<Incident<'_>> {
+        let mut spanning = self.all_incidents();
+        spanning.retain(|it| it.id <= revision && it.revisions().any(|own| own >= revision));
+        let exact = spanning.iter().position(|it| it.revisions().any(|own| own == revision));
+        spanning.into_iter().nth(exact.unwrap_or(0))
+    }
+
+    fn all_incidents(&self) -> Vec<Incident<'_>> {
         let mut by_id: BTreeMap<i64, Vec<&Entry>> = BTreeMap::new();
         for entry in &self.entries {
             if let Some(id) = entry.cause.incident {
                 by_id.entry(id).or_default().push(entry);
             }
         }
-        let incidents = by_id.into_iter().rev().map(|(id, entries)| Incident { id, entries });
-        incidents.filter(|it| it.entries.iter().any(|entry| entry.is_in_period)).collect()
+        by_id.into_iter().rev().map(|(id, entries)| Incident { id, entries }).collect()
     }
 
     /// True if the history leaves out keys other than the [`ROUTINE_FOLDERS`].
