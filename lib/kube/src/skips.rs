@@ -2,10 +2,10 @@
 
 use serde_json::Value;
 
-use crate::Object;
 use crate::findings::{Chosen, Deleted, Surroundings};
-use crate::manifest::{POLICY, kept_in_rollback, manifest};
+use crate::manifest::{kept_in_rollback, manifest};
 use crate::object::remove;
+use crate::{Object, volumes};
 
 pub(crate) const MADE_AGAIN: &str = "controllers make them again";
 
@@ -79,9 +79,7 @@ pub(crate) fn reason_to_skip(
         || object.is("Endpoints") && deleted.iter().any(has_selector);
     let last_version =
         || now.deleted_volumes.iter().find(|it| it.name() == object.name()).unwrap_or(object);
-    let is_erased = object.is("PersistentVolume")
-        && last_version().text(POLICY) != "Retain"
-        && !object.text("/spec/claimRef/name").is_empty();
+    let is_erased = object.is("PersistentVolume") && volumes::was_erased(last_version());
     match () {
         () if is_made_again => Some(MADE_AGAIN),
         () if object.is("Node") => Some("their machines may be gone; undelete a Node by its name"),

@@ -13,7 +13,7 @@ use serde_json::{Value, json};
 
 use crate::Object;
 use crate::findings::{Chosen, Deleted, Surroundings};
-use crate::manifest::{POLICY, manifest};
+use crate::manifest::manifest;
 use crate::object::remove;
 use crate::order::{LAST, rank};
 use crate::skips::{self, MADE_AGAIN};
@@ -96,7 +96,7 @@ pub fn name_some(names: &[String]) -> String {
 /// `routine` are the names of deleted objects that were left out before.
 #[must_use]
 pub fn plan(mut deleted: Vec<Deleted>, routine: Vec<String>, now: &Surroundings) -> Plan {
-    let mut plan = Plan { endangered: volumes::endangered(&deleted, now), ..Plan::default() };
+    let mut plan = Plan { endangered: volumes::endangered_by(&deleted, now), ..Plan::default() };
     if plan.block_on_subject(&deleted) {
         return plan;
     }
@@ -362,13 +362,13 @@ impl Plan {
                 (volume.text("/spec/claimRef/namespace"), volume.text("/spec/claimRef/name"));
             reserved == ("", "") || reserved == (claim.namespace(), claim.name())
         };
-        let is_retained = |volume: &Object| volume.text(POLICY) == "Retain" && is_free(volume);
+        let is_intact = |volume: &Object| !volumes::was_erased(volume) && is_free(volume);
         let found =
             match (now.volumes.iter().find(is_named), now.deleted_volumes.iter().find(is_named)) {
                 (Some(volume), _) if volume.is_terminating() => Err("is being deleted"),
                 (Some(volume), _) if !is_free(volume) => Err("belongs to another claim"),
                 (Some(volume), _) => Ok((volume, true)),
-                (None, Some(volume)) if is_retained(volume) => Ok((volume, false)),
+                (None, Some(volume)) if is_intact(volume) => Ok((volume, false)),
                 (None, _) => Err("was deleted, and is not known to have been retained"),
             };
         let (volume, exists) = match found {

@@ -17,6 +17,7 @@ const POD_VOLUMES: [&str; 3] = [
     "/spec/template/spec/volumes",
 ];
 
+#[derive(Clone)]
 pub struct Endangered {
     pub volume: String,
     /// `NAMESPACE/NAME`.
@@ -42,32 +43,62 @@ pub(crate) fn is_going(claim: &Object, deleted: &[Deleted]) -> bool {
         || claim.owner_uids().next().is_some() && claim.owner_uids().all(is_deleted)
 }
 
-/// Returns the volumes whose policy deletes their data, and whose claim is gone or about to go.
-pub(crate) fn endangered(deleted: &[Deleted], now: &Surroundings) -> Vec<Endangered> {
-    let is_endangered = |volume: &&Object| {
+/// True if the volume's data is deleted together with its claim.
+#[must_use]
+pub fn is_unprotected(volume: &Object) -> bool {
+    volume.text(POLICY) != "Retain" && !volume.text("/spec/claimRef/name").is_empty()
+}
+
+/// True if the policy of a deleted volume has taken effect. It does so only once the volume is released.
+pub(crate) fn was_erased(last_version: &Object) -> bool {
+    is_unprotected(last_version)
+        && ["Released", "Failed"].contains(&last_version.text("/status/phase"))
+}
+
+fn is_claim_of(volume: &Object, claim: &Object) -> bool {
+    claim.is("PersistentVolumeClaim") && claim_of(volume) == (claim.namespace(), claim.name())
+}
+
+/// Returns a test for the objects that are the volume's claim, or own or mount it. Whatever has deleted such an object
+/// may delete the claim next, and by then no Pod holds it.
+pub fn is_user_of(volume: &Object, claims: &[Object]) -> impl Fn(&Object) -> bool {
+    let claim = claim_of(volume);
+    let owners: Vec<&str> =
+        claims.iter().filter(|it| is_claim_of(volume, it)).flat_map(Object::owner_uids).collect();
+    move |object| {
+        is_claim_of(volume, object)
+            || mounts(object, claim)
+            || owners.contains(&object.text("/metadata/uid"))
+    }
+}
+
+/// Returns the unprotected volumes that have lost a user, and those that are terminating, or whose claim or namespace is.
+pub fn endangered(now: &Surroundings, has_lost_user: impl Fn(&Object) -> bool) -> Vec<Endangered> {
+    let mut endangered = Vec::new();
+    for volume in now.volumes.iter().filter(|it| is_unprotected(it)) {
         let (namespace, name) = claim_of(volume);
-        let is_its_claim = |it: &Object| {
-            it.is("PersistentVolumeClaim") && (it.namespace(), it.name()) == (namespace, name)
-        };
-        let has_left = |it: &Deleted| {
-            is_its_claim(&it.object)
-                && it.object.text("/spec/volumeName") == volume.name()
-                && it
-                    .present
-                    .as_ref()
-                    .is_none_or(|new| new.text("/spec/volumeName") != volume.name())
-        };
-        // Also those whose deletion has begun earlier than the user thinks.
-        now.namespaces.iter().any(|it| it.name() == namespace && it.is_terminating())
-            || now.claims.iter().any(|it| is_its_claim(it) && is_going(it, deleted))
-            || deleted.iter().any(has_left)
-    };
-    let describe = |volume: &Object| {
-        let (namespace, name) = claim_of(volume);
-        Endangered { volume: volume.name().to_owned(), claim: format!("{namespace}/{name}") }
-    };
-    let unretained = now.volumes.iter().filter(|it| it.text(POLICY) != "Retain");
-    unretained.filter(is_endangered).map(describe).collect()
+        let is_terminating = volume.is_bound_volume() && volume.is_terminating()
+            || now.claims.iter().any(|it| is_claim_of(volume, it) && it.is_terminating())
+            || now.namespaces.iter().any(|it| it.name() == namespace && it.is_terminating());
+        if is_terminating || has_lost_user(volume) {
+            endangered.push(Endangered {
+                volume: volume.name().to_owned(),
+                claim: format!("{namespace}/{name}"),
+            });
+        }
+    }
+    endangered
+}
+
+/// Like [`endangered`], for the objects of a plan.
+pub(crate) fn endangered_by(deleted: &[Deleted], now: &Surroundings) -> Vec<Endangered> {
+    let is_gone = |one: &&Deleted| one.present.as_ref().is_none_or(Object::is_terminating);
+    endangered(now, |volume| {
+        let is_user = is_user_of(volume, &now.claims);
+        deleted.iter().filter(is_gone).any(|it| is_user(&it.object))
+            || deleted.iter().any(|it| cut_off(it, std::slice::from_ref(volume)).is_some())
+            || now.claims.iter().any(|it| is_claim_of(volume, it) && is_going(it, deleted))
+    })
 }
 
 /// Returns the volume of a claim if only its object is being deleted. Once that is gone, the volume can come back

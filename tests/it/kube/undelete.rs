@@ -164,8 +164,15 @@ fn a_claim_gets_its_volume_again_unless_that_is_gone_or_taken() {
     assert!(ran.err.contains("their volumes are still being deleted"), "{}", ran.err);
     assert!(!ran.out.contains("PersistentVolumeClaim"), "{}", ran.out);
 
-    for (last_policy, is_lost) in [("Delete", true), ("Retain", false)] {
-        volume(last_policy, "data");
+    for (policy, phase, is_lost) in
+        [("Delete", "Released", true), ("Delete", "Bound", false), ("Retain", "Released", false)]
+    {
+        volume(policy, "data");
+        kvctl(
+            at,
+            &format!("kube edit pv disk --yes --patch {}", json!({ "status": { "phase": phase } })),
+        )
+        .ok();
         delete(at, "persistentvolumes/");
         let ran = undelete();
         assert_eq!(
@@ -324,4 +331,48 @@ fn the_records_of_a_release_that_was_installed_again_stay_deleted() {
         "{}",
         ran.err
     );
+}
+
+#[test]
+fn the_volume_of_a_deleted_workload_is_named_even_if_there_is_no_plan() {
+    let cluster = start(Target::Kvd);
+    let at = &cluster.endpoint(0);
+    fill(at);
+    for (name, owner) in [("rolled", "uid-web"), ("operated", "uid-one")] {
+        let spec = json!({ "persistentVolumeReclaimPolicy": "Delete", "claimRef": { "namespace": "shop", "name": name } });
+        store(
+            at,
+            &format!("persistentvolumes/{name}"),
+            "v1/PersistentVolume",
+            json!({ "spec": spec }),
+        );
+        let pod = json!({
+            "metadata": { "ownerReferences": [{ "controller": true, "uid": owner }] },
+            "spec": { "volumes": [{ "persistentVolumeClaim": { "claimName": name } }] },
+        });
+        store(at, &format!("pods/shop/{name}"), "v1/Pod", pod);
+    }
+    delete(at, "pods/shop/rolled example.org/ pods/shop/operated");
+
+    let ran = kvctl(at, "kube undelete widget misspelt -n shop --dry-run");
+    assert!(
+        ran.err.contains("(claim shop/operated)") && !ran.err.contains("rolled"),
+        "{}",
+        ran.err
+    );
+    ran.fails_with("has no deletion");
+    let ran = kvctl(at, "kube undelete --last --apply --yes --kubectl /none");
+    ran.fails_with("kubectl patch pv operated");
+}
+
+#[test]
+fn an_unreadable_secret_does_not_hold_back_the_rest() {
+    let cluster = start(Target::Kvd);
+    let at = &cluster.endpoint(0);
+    fill(at);
+    write(at, "put /registry/secrets/shop/db k8s:enc:aescbc:v1:one:0123456789abcdef");
+    delete(at, "secrets/ deployments/shop/");
+    let ran = kvctl(at, "kube undelete --since 1h -A");
+    assert_eq!(printed(&ran.out), "Deployment/web");
+    ran.fails_with("secrets/db in shop: it is encrypted; add --encryption-config");
 }

@@ -101,13 +101,22 @@ impl<'a> Api<'a> {
     }
 
     pub(super) async fn patch(&mut self, at: &Address, patch: &Value) -> Result<Object, String> {
-        let path = format!("{}?fieldManager={FIELD_MANAGER}", at.path());
+        self.patch_as(FIELD_MANAGER, at, patch).await
+    }
+
+    pub(super) async fn patch_as(
+        &mut self,
+        manager: &str,
+        at: &Address,
+        patch: &Value,
+    ) -> Result<Object, String> {
+        let path = format!("{}?fieldManager={manager}", at.path());
         let words = [
             "patch",
             "--type=merge",
             "--patch-file=/dev/stdin",
             "--output=json",
-            &format!("--field-manager={FIELD_MANAGER}"),
+            &format!("--field-manager={manager}"),
             &format!("--namespace={}", at.namespace),
             "--",
             &in_full(&at.plural, &at.api_version),

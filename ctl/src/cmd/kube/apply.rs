@@ -1,5 +1,7 @@
 //! `--apply`: its options, its questions, and a rollback through the API server.
 
+use std::io::IsTerminal as _;
+
 use base::text::shell_word;
 use clap::Args;
 use kube::Object;
@@ -65,6 +67,23 @@ impl ApplyArgs {
             return Ok(());
         }
         confirm(source.session(), question, &format!("{outcome}; answer y, or pass --yes")).await
+    }
+
+    /// Like [`Self::ask`], but a user at a terminal may decline and go on.
+    pub(super) async fn offer(
+        &self,
+        question: &str,
+        outcome: &str,
+        source: &mut Source,
+    ) -> Result<bool, Failure> {
+        match self.ask(question, outcome, source).await {
+            Ok(()) => Ok(true),
+            Err(_) if std::io::stdin().is_terminal() => {
+                print::kvctl_note(outcome);
+                Ok(false)
+            }
+            Err(unanswered) => Err(unanswered),
+        }
     }
 
     /// `diff` shows the change.

@@ -1,9 +1,12 @@
 //! Reads what a plan needs to know: the chosen objects as they were and as they are, and their surroundings.
 
+use std::collections::BTreeMap;
+
 use base::suggest::kvctl;
 use base::text::shell_word;
 use kube::findings::{Chosen, Deleted, Surroundings};
 use kube::resources::DEFINITIONS;
+use kube::undelete::name_some;
 use kube::{Detail, Object};
 use proto::KeyValue;
 use proto::kvdpb::ChangesRequest;
@@ -40,7 +43,7 @@ pub(super) struct Findings {
     pub(super) notes: Vec<String>,
     /// The lines that list what else was deleted at about that time.
     pub(super) neighbours: Vec<String>,
-    /// True if the history has a gap that may hide deletions.
+    /// True if the history has a gap that may hide deletions, or an object cannot be read.
     pub(super) is_incomplete: bool,
     /// True if objects are missing that are excluded, purged, or encrypted with KMS.
     pub(super) has_left_out: bool,
@@ -95,30 +98,45 @@ impl Findings {
         let present = read_present(source, wanted.iter().map(|it| it.version.clone())).await?;
 
         let mut deleted = Vec::new();
+        let mut unreadable: BTreeMap<String, Vec<String>> = BTreeMap::new();
         for (one, present) in wanted.into_iter().zip(present) {
             let Wanted { version, chosen, incident, revision, was_terminating, origin } = one;
             self.is_outdated |= was_terminating && present.is_none();
 
             let Some(place) = decoder.place(&version.key) else { continue };
-            if !matches!(decoder.try_decode(&version, Detail::Metadata), Err(kube::Error::Kms)) {
-                deleted.push(Deleted {
-                    object: decoder.require(&version, Detail::All)?,
-                    present: present.map(|kv| decoder.require(&kv, Detail::All)).transpose()?,
+            let decode = |kv: &KeyValue| decoder.try_decode(kv, Detail::All);
+            match (decode(&version), present.as_ref().map(decode).transpose()) {
+                (Ok(object), Ok(present)) => deleted.push(Deleted {
+                    object,
+                    present,
                     path: place.path(),
                     chosen,
                     incident,
                     revision,
                     words: words(place),
                     origin,
-                });
-            } else if present.is_none() {
-                self.has_left_out = true;
-                let key = shell_word(printable(&version.key));
-                self.notes.push(format!(
-                    "{place} is encrypted with KMS, and is left out; if it belongs to this, run afterwards: {}",
-                    kvctl(format!("undo {key} {origin}"))
-                ));
+                }),
+                (Err(kube::Error::Kms), _) if present.is_some() => {}
+                (Err(kube::Error::Kms), _) => {
+                    self.has_left_out = true;
+                    let key = shell_word(printable(&version.key));
+                    self.notes.push(format!(
+                        "{place} is encrypted with KMS, and is left out; if it belongs to this, run afterwards: {}",
+                        kvctl(format!("undo {key} {origin}"))
+                    ));
+                }
+                (Err(why), _) | (_, Err(why)) => {
+                    unreadable.entry(why.to_string()).or_default().push(place.to_string())
+                }
             }
+        }
+
+        for (why, names) in unreadable {
+            self.is_incomplete = true;
+            self.notes.push(format!(
+                "LEFT OUT: cannot read {}: {why}. An operator that comes back first may generate new content",
+                name_some(&names)
+            ));
         }
         Ok(deleted)
     }

@@ -18,6 +18,7 @@ mod rollback;
 mod selection;
 mod show;
 mod undelete;
+mod volume_guard;
 mod waiting;
 
 use base::suggest;

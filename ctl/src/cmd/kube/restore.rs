@@ -24,7 +24,7 @@ const ESTABLISHED_POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 /// `definitions` are those that the cluster has. One failure does not stop the other items.
 pub(super) async fn restore(
-    api: Api<'_>,
+    api: &mut Api<'_>,
     items: &[Item],
     definitions: &[Object],
 ) -> Result<(), Failure> {
@@ -54,8 +54,8 @@ pub(super) async fn restore(
     Ok(())
 }
 
-struct Run<'a> {
-    api: Api<'a>,
+struct Run<'a, 'k> {
+    api: &'a mut Api<'k>,
     definitions: Vec<&'a Object>,
     /// The new UID for each old one; `None` if the object could not be created.
     uids: BTreeMap<&'a str, Option<String>>,
@@ -66,7 +66,7 @@ struct Run<'a> {
     steps: u64,
 }
 
-impl<'a> Run<'a> {
+impl<'a> Run<'a, '_> {
     async fn restore(&mut self, items: &'a [Item]) {
         let mut created = Vec::new();
         for stage in items.chunk_by(|a, b| a.stage() == b.stage()) {

@@ -18,11 +18,22 @@ pub(super) fn name_of(object: &Object) -> String {
 }
 
 pub(super) fn endangered(volumes: &[Endangered]) {
-    print::note("The data on these volumes is deleted when their claims are gone:");
+    print::note(
+        "Deleted objects have used these volumes, whose data is erased if their claims go:",
+    );
     for Endangered { volume, claim } in volumes {
         print::note(&format!("  {volume} (claim {claim})"));
     }
     print::note("Would set their reclaim policy to Retain, which keeps the data.");
+}
+
+pub(super) fn retain_commands(endangered: &[Endangered]) {
+    for Endangered { volume, .. } in endangered {
+        print::kvctl_note(&format!(
+            "do this FIRST, or the data of the volume {volume} goes with its claim: kubectl patch pv {volume} -p '{}'",
+            volumes::RETAIN
+        ));
+    }
 }
 
 pub(super) fn table(plan: &Plan, is_dry_run: bool) -> Result<(), Failure> {
@@ -72,12 +83,6 @@ fn commands(plan: &Plan) {
 }
 
 pub(super) fn manifests(plan: &Plan) -> Result<(), Failure> {
-    for Endangered { volume, .. } in &plan.endangered {
-        print::kvctl_note(&format!(
-            "do this FIRST, or the data of the volume {volume} is deleted: kubectl patch pv {volume} -p '{}'",
-            volumes::RETAIN
-        ));
-    }
     if plan.blocked.is_some() {
         return Ok(());
     }

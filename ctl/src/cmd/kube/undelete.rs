@@ -1,6 +1,5 @@
 //! `kube undelete`: finds the deletions that the user means, plans their repair, shows the plan, and applies it.
 
-use std::collections::BTreeSet;
 use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
@@ -16,6 +15,7 @@ use super::find::Finder;
 use super::findings::{Findings, surroundings};
 use super::restore::restore;
 use super::selection::{Namespaces, Selection};
+use super::volume_guard::VolumeGuard;
 use super::{cluster, failed, show, waiting};
 use crate::arguments::moment::{ABOUT_MOMENTS, When};
 use crate::failure::{Exit, Failure};
@@ -91,8 +91,6 @@ enum Scope {
 /// A plan, with what else is needed to apply it and to choose the exit code.
 struct Planned {
     plan: Plan,
-    /// The plan has seen all changes up to this revision.
-    revision: i64,
     definitions: Vec<Object>,
     is_incomplete: bool,
     has_left_out: bool,
@@ -107,18 +105,27 @@ impl Undelete {
         suggest::set_apply_flags(self.apply.words());
         let decoder = storage.decoder()?;
         let mut source = Source::cluster(globals).await?;
+        if !self.last
+            && self.incident.is_none()
+            && self.since.is_none()
+            && self.selection.is_empty()
+        {
+            return Err(Failure::bad_arguments(
+                "give --last, --incident NUMBER or --since 5m -A, or name one object, as in 'deployment web -n shop'",
+            ));
+        }
+
+        let mut guard = VolumeGuard::new(&self.apply, &decoder);
+        guard.check(&mut source).await?;
         let scope = self.scope(&mut source, &decoder).await?;
-        let mut planned = self.plan(scope, &mut source, &decoder).await?;
+        let mut planned = self.plan_and_guard(scope, &mut guard, &mut source, &decoder).await?;
 
         if self.apply.prints_manifests() {
             show::manifests(&planned.plan)?;
         } else if self.apply.dry_run {
-            if !planned.plan.endangered.is_empty() {
-                show::endangered(&planned.plan.endangered);
-            }
             show::table(&planned.plan, true)?;
         } else {
-            planned = self.repair(planned, scope, &mut source, &decoder).await?;
+            planned = self.repair(planned, scope, &mut guard, &mut source, &decoder).await?;
         }
 
         // Scripts that print manifests have always got 0 for a part.
@@ -147,10 +154,6 @@ impl Undelete {
             Ok(Scope::Incident(id))
         } else if let Some(since) = self.since {
             Ok(Scope::Period { since, horizon: cluster::revision(source, decoder).await? })
-        } else if self.selection.is_empty() {
-            Err(Failure::bad_arguments(
-                "give --last, --incident NUMBER or --since 5m -A, or name one object, as in 'deployment web -n shop'",
-            ))
         } else {
             Ok(Scope::Named)
         }
@@ -180,7 +183,6 @@ impl Undelete {
         source: &mut Source,
         decoder: &Decoder,
     ) -> Result<Planned, Failure> {
-        let revision = cluster::revision(source, decoder).await?;
         let mut findings = self.find(scope, source, decoder).await?;
         let mut deleted = findings.decode(source, decoder).await?;
         if findings.is_outdated {
@@ -194,59 +196,55 @@ impl Undelete {
         plan.neighbours = findings.neighbours;
         Ok(Planned {
             plan,
-            revision,
             definitions: now.definitions,
             is_incomplete: findings.is_incomplete,
             has_left_out: findings.has_left_out,
         })
     }
 
-    /// Keeps the data, waits for the deletions to end, and restores the objects. Returns the plan that it has applied.
+    /// Returns a plan whose endangered volumes have all been offered.
+    async fn plan_and_guard(
+        &self,
+        scope: Scope,
+        guard: &mut VolumeGuard<'_>,
+        source: &mut Source,
+        decoder: &Decoder,
+    ) -> Result<Planned, Failure> {
+        loop {
+            let planned = self.plan(scope, source, decoder).await?;
+            if !guard.offer(planned.plan.endangered.clone(), source).await? {
+                return Ok(planned);
+            }
+        }
+    }
+
+    /// Waits for the deletions to end, and restores the objects. Returns the plan that it has applied.
     async fn repair(
         &self,
         mut planned: Planned,
         scope: Scope,
+        guard: &mut VolumeGuard<'_>,
         source: &mut Source,
         decoder: &Decoder,
     ) -> Result<Planned, Failure> {
-        let Plan { endangered, terminating, items, .. } = &planned.plan;
-        if endangered.is_empty() && terminating.is_empty() && items.is_empty() {
-            show::table(&planned.plan, false)?;
-            return Ok(planned);
+        // A wrong kubectl must show now, and not after the wait or the question.
+        if !planned.plan.terminating.is_empty() || !planned.plan.items.is_empty() {
+            guard.api(source).await?;
         }
-        let mut api = self.apply.connect(source, decoder).await?;
 
         // Each deletion that ends can begin others, so the plan is made again after each wait.
-        let mut handled = BTreeSet::new();
-        let mut has_kept_all = true;
-        let mut deadline = None;
-        loop {
-            let mut volumes = std::mem::take(&mut planned.plan.endangered);
-            volumes.retain(|it| handled.insert(it.volume.clone()));
-            if !volumes.is_empty() {
-                show::endangered(&volumes);
-                self.apply
-                    .ask("Keep the data of these volumes", "the volumes were not changed", source)
-                    .await?;
-                has_kept_all &= waiting::keep_volumes(&mut api, &volumes).await;
-            }
-
-            let deadline = *deadline.get_or_insert_with(|| Instant::now() + self.wait);
-            let must_wait = !planned.plan.terminating.is_empty() && Instant::now() < deadline;
-            if must_wait {
-                let awaited = &planned.plan.terminating;
-                waiting::until_gone(awaited, planned.revision, deadline, source, decoder).await?;
-            } else if volumes.is_empty() {
-                break;
-            }
-            planned = self.plan(scope, source, decoder).await?;
+        let deadline = Instant::now() + self.wait;
+        while !planned.plan.terminating.is_empty() && Instant::now() < deadline {
+            waiting::until_gone(&planned.plan.terminating, guard, deadline, source, decoder)
+                .await?;
+            planned = self.plan_and_guard(scope, guard, source, decoder).await?;
         }
-        planned.is_incomplete |= !has_kept_all;
+        planned.is_incomplete |= guard.has_failed;
 
         show::table(&planned.plan, false)?;
         if !planned.plan.items.is_empty() {
             self.apply.ask("Continue", "nothing was restored", source).await?;
-            restore(api, &planned.plan.items, &planned.definitions).await?;
+            restore(guard.api(source).await?, &planned.plan.items, &planned.definitions).await?;
         }
         Ok(planned)
     }

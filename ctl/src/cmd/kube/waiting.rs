@@ -1,16 +1,15 @@
-//! What `undelete --apply` does while deletions are under way: it keeps the data of their volumes, and waits.
+//! What `undelete --apply` does while deletions are under way: it waits, and keeps looking for endangered volumes.
 
 use std::time::{Duration, Instant};
 
 use kube::Detail;
 use kube::resources::counted;
 use kube::undelete::{Terminating, name_some};
-use kube::volumes::{self, Endangered};
 use proto::KeyValue;
 
-use super::api::{Address, Api};
 use super::findings::read_present;
 use super::show::name_of;
+use super::volume_guard::VolumeGuard;
 use crate::failure::Failure;
 use crate::operations::kube::store::{Decoder, Source};
 use crate::print;
@@ -18,29 +17,10 @@ use crate::print;
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(10);
 
-/// Gives each volume the policy `Retain`. Returns false if that has failed for one.
-pub(super) async fn keep_volumes(api: &mut Api<'_>, endangered: &[Endangered]) -> bool {
-    let retain = serde_json::from_str(volumes::RETAIN).expect("it is JSON");
-    let mut has_kept_all = true;
-    for Endangered { volume, .. } in endangered {
-        match api.patch(&Address::new("v1", "persistentvolumes", "", volume), &retain).await {
-            Ok(_) => print::note(&format!(
-                "The volume {volume} now has the policy Retain, so its data stays."
-            )),
-            Err(why) => {
-                print::kvctl_note(&format!("cannot set the volume {volume} to Retain: {why}"));
-                has_kept_all = false;
-            }
-        }
-    }
-    has_kept_all
-}
-
-/// Returns when the objects are gone, or at the deadline. It returns early if a claim is deleted after the revision
-/// `planned_at`, because the volume of that claim cannot wait.
+/// Returns when the objects are gone, or at the deadline.
 pub(super) async fn until_gone(
     terminating: &[Terminating],
-    planned_at: i64,
+    guard: &mut VolumeGuard<'_>,
     deadline: Instant,
     source: &mut Source,
     decoder: &Decoder,
@@ -66,26 +46,10 @@ pub(super) async fn until_gone(
             ));
         }
         tokio::time::sleep(POLL_INTERVAL).await;
-        if has_new_terminating_claim(planned_at, source, decoder).await? {
-            break;
-        }
+        guard.check(source).await?;
         left = remaining(left, source, decoder).await?;
     }
     Ok(())
-}
-
-async fn has_new_terminating_claim(
-    after: i64,
-    source: &mut Source,
-    decoder: &Decoder,
-) -> Result<bool, Failure> {
-    let claims = source.read(decoder.below("persistentvolumeclaims/"), None).await?;
-    for claim in claims.iter().filter(|it| it.mod_revision > after) {
-        if decoder.require(claim, Detail::Metadata)?.is_terminating() {
-            return Ok(true);
-        }
-    }
-    Ok(false)
 }
 
 async fn remaining<'t>(
