@@ -4,6 +4,10 @@ use base::routine_kinds::RoutineKind;
 
 use crate::{Object, schema};
 
+/// The merge patch that calls off a pending deletion. The API server refuses it, so it has to go to the store.
+pub const CALL_OFF: &str =
+    r#"{"metadata":{"deletionTimestamp":null,"deletionGracePeriodSeconds":null}}"#;
+
 impl Object {
     /// False once its deletion has begun. For a release of Helm, that is when Helm marks it as uninstalled.
     #[must_use]
@@ -82,6 +86,16 @@ impl Object {
         (!name.is_empty()).then(|| format!("{namespace}/{name}"))
     }
 
+    /// True if only finalizers keep it, so that [`CALL_OFF`] brings it back to life. A namespace and a definition
+    /// also record their end in their status, and the kubelet does not start a Pod again. A Job would resume.
+    #[must_use]
+    pub fn can_call_off_deletion(&self) -> bool {
+        let is_final = ["Namespace", "CustomResourceDefinition", "Pod", "Job"]
+            .contains(&self.kind())
+            || self.is_hook();
+        self.is_terminating() && !is_final && !self.list("/metadata/finalizers").is_empty()
+    }
+
     /// Says what an object that is being deleted waits for.
     #[must_use]
     pub fn waits_for(&self) -> String {
@@ -99,7 +113,7 @@ impl Object {
         for finalizer in self.list("/metadata/finalizers").iter().filter_map(|it| it.as_str()) {
             reasons.push(match finalizer {
                 "kubernetes.io/pvc-protection" => {
-                    "a Pod still uses it, and has to be deleted first".to_owned()
+                    "it stays as long as a Pod still uses it".to_owned()
                 }
                 _ => format!("the finalizer {finalizer} has not ended"),
             });

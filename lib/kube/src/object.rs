@@ -110,7 +110,7 @@ impl Object {
         self.list("/metadata/ownerReferences").iter().find(|owner| owner["controller"] == true)
     }
 
-    pub(crate) fn owner_uids(&self) -> impl Iterator<Item = &str> {
+    pub fn owner_uids(&self) -> impl Iterator<Item = &str> {
         self.list("/metadata/ownerReferences").iter().filter_map(|owner| owner["uid"].as_str())
     }
 

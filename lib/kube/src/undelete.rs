@@ -34,6 +34,8 @@ pub struct Plan {
     pub endangered: Vec<Endangered>,
     /// Objects that have to be gone before the rest can come back.
     pub terminating: Vec<Terminating>,
+    /// The words that name each object whose deletion can be called off, owners first.
+    pub pending: Vec<String>,
     /// Reason why nothing can come back yet.
     pub blocked: Option<String>,
     /// True if objects are left out that can come back later.
@@ -97,6 +99,7 @@ pub fn name_some(names: &[String]) -> String {
 #[must_use]
 pub fn plan(mut deleted: Vec<Deleted>, routine: Vec<String>, now: &Surroundings) -> Plan {
     let mut plan = Plan { endangered: volumes::endangered_by(&deleted, now), ..Plan::default() };
+    plan.pending = pending(&deleted, now);
     if plan.block_on_subject(&deleted) {
         return plan;
     }
@@ -138,6 +141,25 @@ pub fn plan(mut deleted: Vec<Deleted>, routine: Vec<String>, now: &Surroundings)
     }
     plan.add_general_notes();
     plan
+}
+
+/// Leaves out the objects that would be deleted again, because their namespace, definition or owner is beyond saving.
+fn pending(deleted: &[Deleted], now: &Surroundings) -> Vec<String> {
+    let parents = skips::parents(&[], now);
+    let is_lost = |uid: &str| {
+        let has_uid = |object: &Object| object.text("/metadata/uid") == uid;
+        deleted.iter().any(|it| has_uid(&it.object) && !it.present.as_ref().is_some_and(has_uid))
+    };
+    let can_stay = |object: &Object| {
+        object.can_call_off_deletion()
+            && skips::missing_parent(object, &parents).is_none()
+            && !object.owner_uids().any(is_lost)
+    };
+
+    let mut pending: Vec<&Deleted> =
+        deleted.iter().filter(|it| it.present.as_ref().is_some_and(can_stay)).collect();
+    pending.sort_by_key(|it| it.revision);
+    pending.into_iter().map(|it| it.words.clone()).collect()
 }
 
 impl Plan {

@@ -376,3 +376,40 @@ fn an_unreadable_secret_does_not_hold_back_the_rest() {
     assert_eq!(printed(&ran.out), "Deployment/web");
     ran.fails_with("secrets/db in shop: it is encrypted; add --encryption-config");
 }
+
+#[test]
+fn calling_off_is_offered_before_a_finalizer_is_removed() {
+    let cluster = start(Target::Kvd);
+    let at = &cluster.endpoint(0);
+    fill(at);
+    let owned_by = |uids: &[&str]| {
+        let owners: Value = uids.iter().map(|uid| json!({ "uid": uid })).collect();
+        json!({ "metadata": { "ownerReferences": owners } })
+    };
+    store(at, "statefulsets/shop/set", "apps/v1/StatefulSet", owned_by(&["uid-one"]));
+    store(
+        at,
+        "persistentvolumeclaims/shop/data",
+        "v1/PersistentVolumeClaim",
+        owned_by(&["uid-set"]),
+    );
+    store(at, "configmaps/shop/shared", "v1/ConfigMap", owned_by(&["uid-one", "uid-web"]));
+    let pending = json!({ "metadata": { "deletionTimestamp": "2027-01-01T00:00:00Z", "finalizers": ["example.org/data"] } });
+    store(at, "example.org/widgets/shop/one", "example.org/v1/Widget", pending.clone());
+
+    let offer = "kube edit widgets.example.org one -n shop --patch";
+    for words in [r#"edit wi one -p {"metadata":{"finalizers":null}}"#, "delete wi one"] {
+        let notes = kvctl(at, &format!("kube {words} -n shop --dry-run")).err;
+        assert!(
+            notes.contains("it owns: persistentvolumeclaim/data, statefulset.apps/set\n")
+                && notes.contains(offer),
+            "{notes}"
+        );
+    }
+    for words in ["--last", "--last --dry-run", "wi one -n shop"] {
+        assert!(kvctl(at, &format!("kube undelete {words}")).err.contains(offer), "{words}");
+    }
+
+    store(at, "namespaces/shop", "v1/Namespace", pending);
+    assert!(!kvctl(at, "kube undelete --since 1h -A").err.contains("called off"));
+}

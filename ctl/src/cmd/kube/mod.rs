@@ -5,6 +5,7 @@ mod api;
 mod apply;
 mod changes;
 mod cluster;
+mod dependents;
 mod find;
 mod findings;
 mod get;

@@ -7,14 +7,15 @@ use kube::{Detail, Object};
 use proto::KeyValue;
 use serde_json::Value;
 
-use super::failed;
 use super::selection::{Selection, Target};
+use super::{dependents, failed, show};
 use crate::failure::{Failure, Kind};
 use crate::format::changes::line_diff;
 use crate::operations::delete_confirmation::confirm;
 use crate::operations::draft::Draft;
 use crate::operations::edit::write_if_unchanged;
 use crate::operations::kube::store::{Decoder, Source, StorageArgs};
+use crate::operations::kube::words;
 use crate::options::GlobalArgs;
 use crate::print;
 
@@ -123,6 +124,12 @@ impl Edit {
         if result.is_finalized() {
             print::kvctl_note("its deletion waits for nothing more, so it is removed");
         }
+        let finalizers = |it: &Object| it.list("/metadata/finalizers").len();
+        if result.is_finalized()
+            || result.is_terminating() && finalizers(&result) < finalizers(object)
+        {
+            warn_of_removal(kv, object, source, decoder).await;
+        }
         self.repair.write(target, kv, (!result.is_finalized()).then_some(new), source).await
     }
 }
@@ -138,10 +145,25 @@ impl Delete {
         let kv = target.require(&mut source, None).await?;
         // A value that the API server cannot read either is a reason to delete it.
         match decoder.require(&kv, Detail::WithoutManagedFields) {
-            Ok(object) => self.repair.preview([Some(&object), None])?,
+            Ok(object) => {
+                self.repair.preview([Some(&object), None])?;
+                warn_of_removal(&kv, &object, &mut source, &decoder).await;
+            }
             Err(failure) => print::kvctl_note(failure.text()),
         }
         self.repair.write(&target, &kv, None, &mut source).await
+    }
+}
+
+async fn warn_of_removal(kv: &KeyValue, object: &Object, source: &mut Source, decoder: &Decoder) {
+    // A user who may read only this object can still remove it.
+    if let Err(failure) = dependents::warn(object, source, decoder).await {
+        print::kvctl_note(&format!("cannot look for the objects that it owns: {}", failure.text()));
+    }
+    if object.can_call_off_deletion()
+        && let Some(place) = decoder.place(&kv.key)
+    {
+        show::call_off(&[words(place)]);
     }
 }
 

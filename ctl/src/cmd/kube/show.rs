@@ -3,6 +3,7 @@
 use std::io::IsTerminal as _;
 
 use base::suggest;
+use kube::deletion::CALL_OFF;
 use kube::resources::counted;
 use kube::undelete::{Action, Plan};
 use kube::volumes::{self, Endangered};
@@ -36,6 +37,21 @@ pub(super) fn retain_commands(endangered: &[Endangered]) {
     }
 }
 
+/// `pending` are the words that name each object.
+pub(super) fn call_off(pending: &[String]) {
+    if pending.is_empty() {
+        return;
+    }
+    print::note("A pending deletion can be called off, which is safer than removing a finalizer:");
+    for words in pending {
+        print::note(&format!("  {}", suggest::kube(format!("edit {words} --patch '{CALL_OFF}'"))));
+    }
+    print::note(
+        "That does not undo what controllers have already deleted or cleaned up, and an object\n\
+         is deleted again if its namespace, CRD or owner is.",
+    );
+}
+
 pub(super) fn table(plan: &Plan, is_dry_run: bool) -> Result<(), Failure> {
     plan.notes.iter().for_each(|note| print::kvctl_note(note));
     commands(plan);
@@ -64,6 +80,7 @@ fn nothing_to_restore(plan: &Plan) {
 }
 
 fn commands(plan: &Plan) {
+    call_off(&plan.pending);
     let lists = [
         ("These run only once, and are left out. To start one again:", &plan.run_once),
         ("These were recreated with different content. To get the old content:", &plan.differing),
@@ -76,7 +93,7 @@ fn commands(plan: &Plan) {
     }
     if !plan.neighbours.is_empty() {
         print::note(
-            "Also deleted, but not in this plan. Each command adds that and all in between:",
+            "Also deleted, but not in this plan. Each undelete also includes everything in between:",
         );
         plan.neighbours.iter().for_each(|line| print::note(&format!("  {line}")));
     }
@@ -84,6 +101,7 @@ fn commands(plan: &Plan) {
 
 pub(super) fn manifests(plan: &Plan) -> Result<(), Failure> {
     if plan.blocked.is_some() {
+        commands(plan);
         return Ok(());
     }
 

@@ -47,7 +47,7 @@ pub(super) struct Undelete {
     /// Bring back the latest incident
     #[arg(long, group = "deletions")]
     last: bool,
-    /// Bring back this incident, as 'kvctl kube incidents' lists it, or the one with this revision
+    /// Bring back this incident, as 'kvctl kube incidents' lists it; any of its revisions also works
     #[arg(long, value_name = "NUMBER", value_parser = clap::value_parser!(i64).range(1..), group = "deletions")]
     incident: Option<i64>,
     /// Bring back what was deleted from this moment on
@@ -235,6 +235,7 @@ impl Undelete {
         // Each deletion that ends can begin others, so the plan is made again after each wait.
         let deadline = Instant::now() + self.wait;
         while !planned.plan.terminating.is_empty() && Instant::now() < deadline {
+            show::call_off(&planned.plan.pending);
             waiting::until_gone(&planned.plan.terminating, guard, deadline, source, decoder)
                 .await?;
             planned = self.plan_and_guard(scope, guard, source, decoder).await?;

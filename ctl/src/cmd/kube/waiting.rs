@@ -14,10 +14,11 @@ use crate::failure::Failure;
 use crate::operations::kube::store::{Decoder, Source};
 use crate::print;
 
+const UID: &str = "/metadata/uid";
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(10);
 
-/// Returns when the objects are gone, or at the deadline.
+/// Returns when the objects are gone, when a deletion is called off, or at the deadline.
 pub(super) async fn until_gone(
     terminating: &[Terminating],
     guard: &mut VolumeGuard<'_>,
@@ -66,9 +67,16 @@ async fn remaining<'t>(
     let mut remaining = Vec::new();
     for (awaited, kv) in objects.into_iter().zip(present) {
         let Some(kv) = kv else { continue };
+        let present = decoder.require(&kv, Detail::Metadata)?;
+        if awaited.object.is_terminating()
+            && !present.is_terminating()
+            && present.text(UID) == awaited.object.text(UID)
+        {
+            // Its deletion was called off, so its dependents may stay as well. The next plan will tell.
+            return Ok(Vec::new());
+        }
         // A controller may have created another object of this name since the last look.
-        let uid = "/metadata/uid";
-        if decoder.require(&kv, Detail::Metadata)?.text(uid) == awaited.object.text(uid) {
+        if present.text(UID) == awaited.object.text(UID) {
             remaining.push(awaited);
         }
     }
