@@ -51,6 +51,7 @@ impl ApplyArgs {
         source: &mut Source,
         decoder: &Decoder,
     ) -> Result<Api<'_>, Failure> {
+        self.kubectl.log_in().await.map_err(|why| failed(format!("{why}. Nothing was changed")))?;
         let mut api = Api::open(&self.kubectl).await;
         cluster::check(&mut api, source, decoder).await?;
         Ok(api)

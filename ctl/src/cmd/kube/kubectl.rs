@@ -1,5 +1,6 @@
 //! Runs the user's kubectl.
 
+use std::io::IsTerminal as _;
 use std::process::Stdio;
 
 use base::text::without_errno;
@@ -37,6 +38,28 @@ impl Kubectl {
         programs.any(|program| ["sudo", "doas"].contains(&program))
     }
 
+    /// Makes one request with the user's terminal, on which a credential plugin may ask for a login.
+    pub(super) async fn log_in(&self) -> Result<(), String> {
+        // Over ssh, kubectl would swallow the input of a script.
+        let input = if std::io::stdin().is_terminal() { Stdio::inherit() } else { Stdio::null() };
+        let mut command = Command::new(&self.0[0]);
+        command
+            .args(&self.0[1..])
+            .args(["get", "--raw", "/version"])
+            .stdin(input)
+            .stdout(Stdio::null());
+        // The exit code does not count, because the check of the cluster follows.
+        command.status().await.map(drop).map_err(|error| self.cannot_run(&error))
+    }
+
+    fn cannot_run(&self, error: &std::io::Error) -> String {
+        format!(
+            "cannot run {}: {}; name your kubectl with --kubectl",
+            self.0[0],
+            without_errno(error)
+        )
+    }
+
     /// Returns what kubectl prints, or its error.
     pub(super) async fn run(
         &self,
@@ -50,13 +73,7 @@ impl Kubectl {
             .stdout(Stdio::piped())
             .stderr(Stdio::piped())
             .spawn()
-            .map_err(|error| {
-                format!(
-                    "cannot run {}: {}; name your kubectl with --kubectl",
-                    self.0[0],
-                    without_errno(&error)
-                )
-            })?;
+            .map_err(|error| self.cannot_run(&error))?;
         let mut stdin = child.stdin.take().expect("it is a pipe");
         let write = async move {
             // If kubectl ends without reading, its own error says why.

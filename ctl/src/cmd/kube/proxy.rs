@@ -52,7 +52,10 @@ impl Proxy {
         command.args(kubectl).arg("proxy").arg(format!("--unix-socket={}", socket.display()));
         // Behind a gateway such as Rancher, the path in the server's URL selects the cluster.
         command.arg("--append-server-path");
-        command.process_group(0).stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::null());
+        // The default filter would also refuse an object called "attachments" in a namespace called "pods".
+        command.arg("--reject-paths=^$");
+        // Its stderr stays ours, because a login can expire at any time.
+        command.process_group(0).stdin(Stdio::piped()).stdout(Stdio::piped());
         let mut supervisor = command.spawn()?;
 
         // The proxy prints a line once it listens. If it ends instead, so does its output.
