@@ -32,11 +32,12 @@ def wait(what, condition):
 
 
 class ControlPlane(contextlib.ExitStack):
-    def __init__(self, storage_settings=None, members: int = 3, has_controllers: bool = True):
+    def __init__(self, storage_settings=None, members: int = 3, has_controllers: bool = True, api_flags: tuple[str, ...] = ()):
         """`storage_settings` is a folder with encryption.yaml and compression.yaml."""
         super().__init__()
         self.settings = storage_settings
         self.has_controllers = has_controllers
+        self.api_flags = api_flags
 
         ports = free_ports()
         self.api_port = next(ports)
@@ -111,8 +112,8 @@ class ControlPlane(contextlib.ExitStack):
             f"--storage-compression-config={self.settings}/compression.yaml",
             "--min-compatibility-version=1.38",
         ]
-        addresses = [f"--etcd-servers={self.endpoints}", f"--secure-port={self.api_port}"]
-        self.api_server = self.start(KUBERNETES / "kube-apiserver", *addresses, *API_SERVER_FLAGS, *(flags if self.settings else []))
+        own_flags = [f"--etcd-servers={self.endpoints}", f"--secure-port={self.api_port}", *self.api_flags]
+        self.api_server = self.start(KUBERNETES / "kube-apiserver", *own_flags, *API_SERVER_FLAGS, *(flags if self.settings else []))
 
         def is_ready():
             assert self.api_server.poll() is None, (self.dir / "kube-apiserver.log").read_text()[-2000:]
