@@ -469,6 +469,12 @@ fn an_old_version_is_restored_after_a_diff() {
     assert!(console.post(restore, &form).1.contains("Wrote 1 key"));
     assert!(console.post(restore, &form).1.contains("already restored"));
     assert_eq!(kvctl(at, "get key").ok(), "key\nfirst\n");
+
+    let leased = write(at, "put key leased --ttl 1h");
+    console.expect(restore, &["loses its lease, and becomes permanent"]);
+    write(at, "put key permanent");
+    console.expect(restore, &["!its lease"]);
+    console.expect(&format!("/undo?to={leased}&key=key"), &["expires with it"]);
 }
 
 #[test]

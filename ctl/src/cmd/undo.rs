@@ -79,7 +79,12 @@ impl Undo {
             _ => targets_before(&mut HistoryReader::new(session), &keys, &revisions).await?,
         };
         let mut plan = Plan::new(session, targets, self.force).await?;
+        // With --yes, nobody reads the values before they are written, and they would end up in logs.
+        if (self.dry_run || !self.yes) && !style.is_json()? {
+            plan.print_values(self.dry_run);
+        }
         let mut changed = print_plan(&plan, style, self.dry_run)?;
+        plan.check_quota(session).await?;
         if plan.targets.is_empty() {
             self.suggest_prefix(session, &keys, &revisions).await;
         }

@@ -51,6 +51,12 @@ impl Shell {
         self.home.path().join(name)
     }
 
+    fn write_key_file(&self, entries: impl Iterator<Item = (String, String)>) {
+        let entries: serde_json::Value =
+            entries.map(|(key, value)| serde_json::json!({ "key": key, "value": value })).collect();
+        fs::write(self.path("file"), entries.to_string()).unwrap();
+    }
+
     fn value(&self, key: &str) -> String {
         let line = self.ok(&format!("kvctl get {key} --print-value-only"));
         line.strip_suffix('\n').unwrap_or("(missing)").to_owned()
@@ -138,6 +144,60 @@ fn an_import_writes_only_what_differs_and_can_be_taken_back() {
             assert_eq!(shell.ok("kvctl export ''"), before.replace("\"x\"", "\"later\""));
         }
     });
+}
+
+#[test]
+fn a_preview_begins_with_what_is_overwritten() {
+    let node = Node::start_one(Target::Kvd).unwrap();
+    let shell = Shell::new(&node);
+    let long = "ä".repeat(500);
+    shell.ok(&format!("kvctl put /z {long}prod{long}"));
+    let new_keys = (0..30).map(|number| (format!("/new/{number}"), "sample".to_owned()));
+    shell.write_key_file(new_keys.chain([("/z".to_owned(), format!("{long}test{long}"))]));
+
+    let asked = shell.run("kvctl import file");
+    assert!(asked.out.lines().nth(1).unwrap().contains("/z"), "{}", asked.out);
+    assert!(asked.err.starts_with("Overwrites /z:") && asked.err.len() < 1000, "{}", asked.err);
+    assert!(
+        ["äprodä", "ätestä", "/new/0: \"sample\""].iter().all(|it| asked.err.contains(it)),
+        "{}",
+        asked.err
+    );
+
+    assert!(!shell.ok("kvctl import file --yes 2>&1").contains('ä'));
+    let asked = shell.run(&format!("kvctl undo {}", shell.revision())).err;
+    assert!(asked.starts_with("Overwrites /z:") && asked.contains("-sample"), "{asked}");
+}
+
+#[test]
+fn what_exceeds_a_limit_of_the_server_is_refused_before_any_write() {
+    for target in [Target::Kvd].into_iter().chain(has_etcd().then_some(Target::Etcd)) {
+        let options = NodeOptions::new(target)
+            .arg("--quota-backend-bytes=2500000")
+            .arg("--max-request-bytes=200000");
+        let node = Node::start(options).unwrap();
+        let shell = Shell::new(&node);
+        let keys = |count: usize, letter: &'static str| {
+            (0..count).map(move |number| (format!("/{number}"), letter.repeat(100_000)))
+        };
+
+        shell.write_key_file(keys(3, "a").chain([("/large".to_owned(), "x".repeat(199_990))]));
+        shell.run("kvctl import file --yes").fails_with("/large is too large");
+        shell.write_key_file(keys(26, "a"));
+        shell.run("kvctl import file --yes").fails_with("of the quota");
+        assert_eq!(shell.revision(), 1);
+        if target == Target::Etcd {
+            continue;
+        }
+
+        shell.write_key_file(keys(15, "a"));
+        shell.ok("kvctl import file --yes; kvctl del --prefix /");
+        let undo = format!("kvctl undo {} --yes", shell.revision());
+        let refusal = shell.run(&undo).err;
+        shell.ok("kvctl put other accepted");
+        shell.ok(refusal.split('\'').nth(1).expect(&refusal));
+        shell.ok(&undo);
+    }
 }
 
 #[test]

@@ -70,7 +70,7 @@ async fn keys_get_their_leases_back_unless_these_have_ended() {
 /// The keys have several pages, and the server takes fewer operations than usual.
 #[tokio::test]
 #[ignore = "slow"]
-async fn a_large_undo_that_the_quota_has_interrupted_goes_on() {
+async fn a_large_undo_is_refused_beyond_the_quota_and_goes_on_from_a_part() {
     let mut cluster = start(1, &["--max-txn-ops=20"]);
     let (at, mut client) = (&cluster.endpoint(0), cluster.client(0).await.unwrap());
     put_many(&mut client, "/app/", 300, 20_000).await;
@@ -84,10 +84,11 @@ async fn a_large_undo_that_the_quota_has_interrupted_goes_on() {
     };
     restart_with_quota("3MB");
     let undo = format!("undo {deletion} --yes");
-    kvctl(at, &undo).fails_with("the same command does the rest");
+    kvctl(at, &undo).fails_with("of the quota");
+    assert!(all_keys(at).is_empty());
+    kvctl(at, &format!("{undo} --prefix /app/00")).ok();
     assert!(!all_keys(at).is_empty() && all_keys(at) != before);
     restart_with_quota("1GB");
-    kvctl(at, "alarm disarm").ok();
     kvctl(at, &undo).ok();
     assert!(all_keys(at) == before);
 }

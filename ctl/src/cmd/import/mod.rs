@@ -66,7 +66,12 @@ impl Import {
                 "it has no values, as if written with --keys-only, and would empty existing keys",
             ));
         }
+        // The values of an unattended run must not end up in its log.
+        if (self.dry_run || !self.yes) && !style.is_json()? {
+            plan.print_values(self.dry_run);
+        }
         plan.print(style, self.dry_run, &summary(&plan))?;
+        plan.check_quota(session).await?;
         let has_object =
             |it: &Target| it.wanted.iter().chain(&it.present).any(|kv| is_stored_object(&kv.value));
         if plan.writes().any(has_object) {
@@ -82,6 +87,7 @@ impl Import {
             confirm(session, "Import this", refusal).await?;
         }
 
+        plan.check_largest_write(session).await?;
         let way_back = WayBack::prepare(session, &plan).await?;
         let applied = plan.apply_interruptibly(session).await;
         way_back.print(session, &plan).await?;

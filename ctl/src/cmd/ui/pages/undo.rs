@@ -80,6 +80,7 @@ async fn content(
     let targets = targets(visit, keys).await?;
     let session = visit.session().await?;
     let mut plan = Plan::new(session, targets, false).await?;
+    plan.check_quota(session).await?;
     let Some(form) = form else { return Ok(preview(visit, &plan)) };
     // The form was sent twice, or the result was reloaded.
     if plan.steps().is_empty() {
@@ -129,6 +130,9 @@ fn preview(visit: &Visit<'_>, plan: &Plan) -> Markup {
                 }
             }
         }
+        @for (key, change) in plan.writes().filter_map(|it| Some((&it.key, it.lease_change()?))).take(DIFFS_MAX) {
+            p.note { "The key " code { (printable(key)) } " " (change) "." }
+        }
         @if writes && !visit.console.allows_writes { (layout::read_only_note()) }
         @if let Some((_, object)) = first_object {
             p.note { "This writes Kubernetes objects behind the API server's back. For deleted objects, "
@@ -151,9 +155,11 @@ fn rollback(visit: &Visit<'_>, target: &Target) -> Option<String> {
 }
 
 fn diffs(visit: &Visit<'_>, plan: &Plan) -> Markup {
+    let mut overwrites_first: Vec<&Target> = plan.writes().collect();
+    overwrites_first.sort_by_key(|target| target.present.is_none());
     html! {
         h2 { "What will change" @if plan.writes().count() > DIFFS_MAX { " in the first " (count(DIFFS_MAX, "key")) } }
-        @for Target { key, present, wanted, .. } in plan.writes().take(DIFFS_MAX).cloned() {
+        @for Target { key, present, wanted, .. } in overwrites_first.into_iter().take(DIFFS_MAX).cloned() {
             section.card.change {
                 div.card-head { span.name { (printable(&key)) } }
                 (value::diff(visit, &Versions { key, before: present, after: wanted }))

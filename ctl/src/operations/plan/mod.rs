@@ -1,6 +1,9 @@
 //! The writes of an undo or an import, as ordinary transactions. Each is guarded by the revision at which its key
 //! was read, so that it never overwrites a change that the plan has not seen.
 
+mod limits;
+mod preview;
+
 use std::collections::BTreeSet;
 
 use futures_util::FutureExt as _;
@@ -17,15 +20,13 @@ use proto::kvdpb::KeyDiff;
 use super::lease::Signals;
 use crate::failure::{Exit, Failure, Kind};
 use crate::format::changes::Versions;
-use crate::format::{Cell, Listing, RowStyle, Style, key_in_json, parse};
-use crate::print::{self, Progress, Unit};
+use crate::format::parse;
+use crate::print::{Progress, Unit};
 use crate::session::{CallKind, Session};
 
 /// Operations and bytes of a transaction, within the default limits of a server.
 const BATCH_KEYS: usize = 128;
 const BATCH_BYTES: usize = 1 << 20;
-/// Writes that a plan shows, unless it is a dry run or JSON.
-const SHOWN_WRITES_MAX: usize = 20;
 
 /// The versions of a key that a plan compares. `None`: the key does not exist.
 #[derive(Clone, Debug)]
@@ -68,6 +69,15 @@ impl Target {
     pub(crate) fn of(diff: &KeyDiff) -> Result<Self, Failure> {
         let Versions { key, before: wanted, after: left } = Versions::of_diff(diff)?;
         Ok(Self { key, wanted, present: left.clone(), left })
+    }
+
+    /// Says how writing the wanted version changes the lease of an existing key.
+    pub(crate) fn lease_change(&self) -> Option<&'static str> {
+        match (self.present.as_ref()?.lease, self.wanted.as_ref()?.lease) {
+            (present, wanted) if present == wanted => None,
+            (_, 0) => Some("loses its lease, and becomes permanent"),
+            _ => Some("gets its earlier lease back, and expires with it"),
+        }
     }
 
     /// Such a key needs a revision of its own. That is the object's `resourceVersion`, after which a watcher
@@ -154,30 +164,6 @@ impl Plan {
 
     pub(crate) fn writes(&self) -> impl Iterator<Item = &Target> {
         self.targets.iter().filter(|target| self.action(target).writes())
-    }
-
-    /// Prints the steps as a table, and the summary below it. Unless `is_whole`, only the first writes are listed.
-    pub(crate) fn print(&self, style: Style, is_whole: bool, summary: &str) -> Result<(), Failure> {
-        let steps = self.steps();
-        let is_json = style.is_json()?;
-        let shown = if is_whole || is_json { usize::MAX } else { SHOWN_WRITES_MAX };
-
-        let mut listing = Listing::new(&["action", "key", "size"]);
-        for (position, (action, target)) in steps.iter().enumerate() {
-            if position < shown || !action.writes() {
-                let key = Cell::Text(key_in_json(&target.key));
-                let size = target.wanted.as_ref().map(|kv| Cell::Bytes(kv.value.len() as u64));
-                let cells = vec![Cell::text(action.name()), key, size.unwrap_or(Cell::Missing)];
-                listing.push(RowStyle::Plain, cells);
-            }
-        }
-        if !steps.is_empty() || is_json {
-            print::listing(style, &listing)?;
-        }
-
-        let more = if self.writes().count() > shown { " --dry-run lists all." } else { "" };
-        print::note(&format!("{summary}{more}"));
-        Ok(())
     }
 
     /// Writes the keys. Afterwards `targets` has only those that were changed meanwhile.
