@@ -280,6 +280,11 @@ fn files_are_imported_as_people_save_them_or_not_at_all() {
     let of_etcdctl = shell.ok(&get);
     shell.run(&format!("{get} --keys-only | kvctl import --yes")).fails_with("--keys-only");
 
+    let keys_only = shell.ok(&format!("{get} --keys-only"));
+    assert!(import(keys_only.as_bytes()).err.contains("warning: the file has no values"));
+    assert!(import(br#"{"/app/a": "c2VjcmV0"}"#).err.contains("/app/a looks like base64"));
+    assert_eq!(shell.value("/app/a"), "c2VjcmV0");
+
     let windows = format!("\u{feff}{}", EXPORTED.replace('\n', "\r\n"));
     let utf_16 = |bytes: fn(u16) -> [u8; 2]| windows.encode_utf16().flat_map(bytes).collect();
     for file in [
@@ -297,7 +302,7 @@ fn files_are_imported_as_people_save_them_or_not_at_all() {
         (EXPORTED.replace("=\"}", "=\"},"), "trailing comma at line 5"),
         (EXPORTED.replace("\n]\n", ""), "at line 4"),
         ("/app/a\n1\n".to_owned(), "line 1 is not JSON"),
-        (r#"{"/app/a": "1"}"#.to_owned(), "expected the output of"),
+        (r#"{"/app/a": 1}"#.to_owned(), r#"{"/app/db": "pi1","#),
     ] {
         import(file.as_bytes()).fails_with(error);
         assert_eq!(shell.ok("kvctl export /app/"), "[]\n");

@@ -25,17 +25,22 @@ use crate::session::Session;
 const FILE_BYTES_MAX: u64 = 1 << 30;
 const KEYS_MAX: usize = 1_000_000;
 
+const FORMATS: &str = r#"The file is the output of 'etcdctl get -w json', or JSON in one of these forms:
+  [{"key": "/app/db", "value": "pi1"}, {"key": "/logo", "value_base64": "AP8="}]
+  {"/app/db": "pi1", "/app/port": "5432"}"#;
+
 #[derive(Args, Debug)]
 #[command(
-    after_help = "Reads the output of 'kvctl export' or 'etcdctl get -w json', up to 1 GiB and a
-million keys. It checks the whole file, shows what differs, and asks. No key is
-deleted. A key that changes after the preview is left alone, and the exit code
-is 1. After an interruption, run the import again to finish.
+    after_help = format!("{FORMATS}
+
+The limits are 1 GiB and a million keys. kvctl checks the whole file, shows what
+differs, and asks. No key is deleted. A key that changes after the preview is
+left alone, and the exit code is 1. After an interruption, run the import again.
 
 Examples:
   kvctl import app.json --dry-run
   kvctl import app.json
-  kvctl --context test export /app/ | kvctl --context prod import -"
+  kvctl --context test export /app/ | kvctl --context prod import -")
 )]
 pub(crate) struct Import {
     /// The file, or - for standard input
@@ -60,18 +65,22 @@ impl Import {
 
         let session = &mut Session::open(options).await?;
         let lacks_values = contents.lacks_values;
+        let doubts = doubts(&contents);
         let mut plan = compare(session, contents).await?;
         if lacks_values && plan.writes().any(|target| target.present.is_some()) {
             return Err(self.unusable(
                 "it has no values, as if written with --keys-only, and would empty existing keys",
             ));
         }
-        // The values of an unattended run must not end up in its log.
+        // With --yes, nobody reads the values before they are written, and they would end up in logs.
         if (self.dry_run || !self.yes) && !style.is_json()? {
             plan.print_values(self.dry_run);
         }
         plan.print(style, self.dry_run, &summary(&plan))?;
         plan.check_quota(session).await?;
+        for doubt in doubts {
+            print::kvctl_note(&format!("warning: {doubt}"));
+        }
         let has_object =
             |it: &Target| it.wanted.iter().chain(&it.present).any(|kv| is_stored_object(&kv.value));
         if plan.writes().any(has_object) {
@@ -82,12 +91,12 @@ impl Import {
         if self.dry_run || plan.writes().next().is_none() {
             return Ok(());
         }
+        plan.check_largest_write(session).await?;
         if !self.yes {
             let refusal = "nothing was changed; answer y, or pass --yes, to import";
             confirm(session, "Import this", refusal).await?;
         }
 
-        plan.check_largest_write(session).await?;
         let way_back = WayBack::prepare(session, &plan).await?;
         let applied = plan.apply_interruptibly(session).await;
         way_back.print(session, &plan).await?;
@@ -127,15 +136,16 @@ impl Import {
         let limits = Limits { keys: KEYS_MAX, entry_bytes: options.request_bytes_max / 4 * 3 };
         let decoded = text::reader(BufReader::new(input))
             .map_err(|error| self.unusable(&text::without_errno(&error)))?;
-        let contents =
-            key_file::read(decoded, limits).map_err(|error| self.unusable(&error.to_string()))?;
+        let contents = key_file::read(decoded, limits).map_err(|error| {
+            if !error.is_io() {
+                print::note(FORMATS);
+            }
+            self.unusable(&error.to_string())
+        })?;
 
         if contents.leased_keys > 0 {
             let keys = count(contents.leased_keys);
             print::note(&format!("Left out {keys} with a lease, which would become permanent."));
-        }
-        if contents.is_partial {
-            print::kvctl_note("warning: the file was written with --limit, and lacks some keys");
         }
         Ok(contents)
     }
@@ -189,6 +199,27 @@ async fn compare(session: &mut Session, contents: Contents) -> Result<Plan, Fail
         }
     }
     Plan::new(session, targets, false).await
+}
+
+/// Returns the signs that the file does not mean what the user thinks.
+fn doubts(contents: &Contents) -> Vec<String> {
+    let mut doubts = Vec::new();
+    if contents.is_partial {
+        doubts.push("the file was written with --limit, and lacks some keys".to_owned());
+    }
+    if contents.lacks_values && !contents.values.is_empty() {
+        doubts.push("the file has no values, as if written with --keys-only, so all its keys will be empty and permanent".to_owned());
+    }
+    if let Some(key) = &contents.undecoded {
+        doubts.push(format!(
+            "the entry {} looks like base64, but is imported as it is; only key_base64 and value_base64 are decoded",
+            text::printable(key)
+        ));
+    }
+    if contents.may_be_handwritten {
+        doubts.push("the keys and values in \"kvs\" are decoded from base64; for plain text, give only the list".to_owned());
+    }
+    doubts
 }
 
 fn summary(plan: &Plan) -> String {

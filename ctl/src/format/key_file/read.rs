@@ -1,4 +1,4 @@
-//! Reads the output of `kvctl export`, or of `etcdctl get -w json`.
+//! Reads the output of `kvctl export` or of `etcdctl get -w json`, or a plain object of strings.
 //!
 //! The input is parsed as a stream, so only the keys and values are in memory. Each entry is checked while the parser
 //! is still inside it, which gives every error the right line.
@@ -16,7 +16,9 @@ use serde::de::{DeserializeSeed, Error as _, IgnoredAny, MapAccess, SeqAccess, V
 use serde::{Deserialize, Deserializer};
 use serde_json::Value;
 
-const EXPECTED: &str = "the output of 'kvctl export' or 'etcdctl get -w json'";
+use crate::format::changes::as_text;
+
+const EXPECTED: &str = "a list or an object of keys and values";
 
 #[derive(Clone, Copy)]
 pub(crate) struct Limits {
@@ -34,6 +36,10 @@ pub(crate) struct Contents {
     pub(crate) is_partial: bool,
     /// True if etcdctl's output has no value at all, as with `--keys-only`.
     pub(crate) lacks_values: bool,
+    /// The first key that was read as text, although it or its value looks like base64.
+    pub(crate) undecoded: Option<Vec<u8>>,
+    /// True if an entry was decoded as one of etcdctl's, although it has no revision, and so may be handwritten.
+    pub(crate) may_be_handwritten: bool,
 }
 
 /// `input` is UTF-8.
@@ -63,12 +69,19 @@ struct ExportedEntry {
 
 /// Empty fields are omitted.
 #[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
 struct EtcdctlEntry {
     key: String,
     #[serde(default)]
     value: String,
     /// A number, or a string if it comes from the JSON gateway.
     lease: Option<Value>,
+    #[serde(alias = "modRevision")]
+    mod_revision: Option<IgnoredAny>,
+    #[serde(rename = "create_revision", alias = "createRevision")]
+    _create_revision: Option<IgnoredAny>,
+    #[serde(rename = "version")]
+    _version: Option<IgnoredAny>,
 }
 
 struct Collector {
@@ -79,12 +92,38 @@ struct Collector {
 
 impl Collector {
     fn add_exported(&mut self, entry: ExportedEntry) -> Result<(), String> {
+        let is_suspicious = self.contents.undecoded.is_none()
+            && entry.key.iter().chain(&entry.value).any(|text| looks_like_base64(text));
         let key = text_or_base64("key", entry.key, entry.key_base64)?;
         let value = text_or_base64("value", entry.value, entry.value_base64)?;
+        if is_suspicious {
+            self.contents.undecoded = Some(key.clone());
+        }
         self.add(key, value)
     }
 
+    fn add_field(&mut self, key: &str, value: Value) -> Result<(), String> {
+        let Value::String(value) = value else {
+            return Err(format!("the value of `{}` is not a string", printable(key)));
+        };
+        self.add_exported(ExportedEntry {
+            key: Some(key.to_owned()),
+            key_base64: None,
+            value: Some(value),
+            value_base64: None,
+        })
+    }
+
+    /// True if the fields of one entry were taken for a plain object of keys.
+    fn is_lone_entry(&self) -> bool {
+        let has = |name: &str| {
+            self.contents.values.keys().any(|key| key.eq_ignore_ascii_case(name.as_bytes()))
+        };
+        (has("key") || has("key_base64")) && (has("value") || has("value_base64"))
+    }
+
     fn add_etcdctl(&mut self, entry: EtcdctlEntry) -> Result<(), String> {
+        self.contents.may_be_handwritten |= entry.mod_revision.is_none();
         if entry.lease.is_some_and(|lease| lease != 0 && lease != "0") {
             self.contents.leased_keys += 1;
             return Ok(());
@@ -127,11 +166,18 @@ fn text_or_base64(
     }
 }
 
+/// Many words are valid base64, but few of them decode to text.
+fn looks_like_base64(text: &str) -> bool {
+    BASE64_STANDARD
+        .decode(text.trim_end())
+        .is_ok_and(|bytes| !bytes.is_empty() && as_text(&bytes).is_some())
+}
+
 fn decode(name: &str, base64: &str) -> Result<Vec<u8>, String> {
     BASE64_STANDARD.decode(base64).map_err(|_| format!("a {name} is not valid base64"))
 }
 
-/// The whole file: a list of entries, or etcdctl's object around one.
+/// The whole file: a list of entries, etcdctl's object around one, or an object of strings.
 struct Document<'a>(&'a mut Collector);
 
 impl<'de> Visitor<'de> for Document<'_> {
@@ -147,24 +193,41 @@ impl<'de> Visitor<'de> for Document<'_> {
     }
 
     fn visit_map<A: MapAccess<'de>>(self, mut fields: A) -> Result<(), A::Error> {
-        self.0.is_etcdctl = true;
+        let collector = self.0;
+        let mut first_plain_key = None;
+        // The JSON gateway writes its count as a string, so only the other fields tell whether this is a key.
+        let mut count = None;
         while let Some(name) = fields.next_key::<String>()? {
-            match name.as_str() {
-                "kvs" => fields.next_value_seed(Document(self.0))?,
-                "more" => self.0.contents.is_partial = fields.next_value()?,
-                "header" | "count" => {
-                    fields.next_value::<IgnoredAny>()?;
+            if name == "kvs" {
+                collector.is_etcdctl = true;
+                fields.next_value_seed(Document(collector))?;
+                continue;
+            }
+            match (name.as_str(), fields.next_value()?) {
+                ("count", value) if count.is_none() => count = Some(value),
+                ("header", Value::Object(_)) => collector.is_etcdctl = true,
+                ("more", Value::Bool(more)) => {
+                    collector.is_etcdctl = true;
+                    collector.contents.is_partial = more;
                 }
-                _ => {
-                    return Err(A::Error::custom(format!(
-                        "expected {EXPECTED}, but found `{name}`"
-                    )));
+                (_, value) => {
+                    collector.add_field(&name, value).map_err(A::Error::custom)?;
+                    first_plain_key.get_or_insert(name);
                 }
             }
         }
 
-        self.0.contents.lacks_values = self.0.contents.values.values().all(Bytes::is_empty);
-        Ok(())
+        let checked = match (collector.is_etcdctl, first_plain_key, count) {
+            (true, Some(name), _) => Err(format!("unknown field `{name}` among those of etcdctl")),
+            (false, ..) if collector.is_lone_entry() => {
+                Err("a single entry needs [ and ] around it".to_owned())
+            }
+            (false, _, Some(count)) => collector.add_field("count", count),
+            _ => Ok(()),
+        };
+        collector.contents.lacks_values =
+            collector.is_etcdctl && collector.contents.values.values().all(Bytes::is_empty);
+        checked.map_err(A::Error::custom)
     }
 }
 
