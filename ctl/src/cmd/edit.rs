@@ -48,7 +48,7 @@ impl Edit {
 
         let suffix = if is_json(&stored.value) { ".json" } else { ".txt" };
         let draft = Draft::new(&stored.value, suffix)?;
-        self.edit(session, &stored, &draft).await.inspect_err(|_| draft.keep())
+        draft.interruptible(self.edit(session, &stored, &draft)).await.inspect_err(|_| draft.keep())
     }
 
     /// A missing key has an empty value, and the revision 0.

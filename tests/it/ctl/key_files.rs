@@ -353,3 +353,20 @@ fn a_refused_edit_keeps_the_draft() {
     shell.edit("binary", "true").fails_with("is not text");
     shell.edit("object", "true").fails_with("belongs to Kubernetes");
 }
+
+#[test]
+fn ctrl_c_belongs_to_the_editor_and_afterwards_keeps_the_draft() {
+    let node = Node::start_one(Target::Kvd).unwrap();
+    let shell = Shell::new(&node);
+    shell.ok("kvctl put key {}");
+    fs::write(shell.path("editor"), "trap '' INT; echo editing; head -n 1 >$1").unwrap();
+    let mut terminal =
+        shell.terminal("EDITOR='sh editor' exec setsid --ctty --wait kvctl edit key");
+    terminal.wait_for("editing");
+    terminal.type_line("\x03mine");
+    terminal.wait_for("Save it anyway?");
+    terminal.signal(rustix::process::Signal::INT);
+
+    assert!(terminal.end().0.contains("your text is kept in"));
+    assert_eq!(shell.ok("cat kvctl-*.json"), "mine\n");
+}

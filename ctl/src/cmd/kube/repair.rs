@@ -100,7 +100,7 @@ impl Edit {
             }
             self.store(&target, (&kv, &object), edited, &mut source, &decoder).await
         };
-        stored.await.inspect_err(|_| draft.keep())
+        draft.interruptible(stored).await.inspect_err(|_| draft.keep())
     }
 
     async fn store(
@@ -160,7 +160,16 @@ async fn warn_of_removal(kv: &KeyValue, object: &Object, source: &mut Source, de
     if let Err(failure) = dependents::warn(object, source, decoder).await {
         print::kvctl_note(&format!("cannot look for the objects that it owns: {}", failure.text()));
     }
-    if object.can_call_off_deletion()
+    let namespace = source
+        .read(decoder.key(&format!("namespaces/{}", object.namespace())), None)
+        .await
+        .unwrap_or_default();
+    let is_doomed = namespace
+        .iter()
+        .flat_map(|kv| decoder.try_decode(kv, Detail::Metadata))
+        .any(|it| it.is_terminating());
+    if !is_doomed
+        && object.can_call_off_deletion()
         && let Some(place) = decoder.place(&kv.key)
     {
         show::call_off(&[words(place)]);
