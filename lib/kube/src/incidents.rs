@@ -16,7 +16,7 @@ use crate::order::rank;
 use crate::resources::{DEFINITIONS, Place, counted};
 
 /// Twice the longest pause that was measured between the deletions of one command.
-const PAUSE_MS: u64 = 10_000;
+pub const PAUSE_MS: u64 = 10_000;
 /// Kinds that a summary names before it counts the rest.
 const KINDS_MAX: usize = 3;
 /// The kinds whose loss matters most.

@@ -40,7 +40,7 @@ fn an_incident_is_listed_planned_and_named_when_only_a_part_is_chosen() {
     for revision in [id + 1, cut, cut + 2] {
         assert_eq!(kvctl(at, &format!("kube undelete --incident {revision} --dry-run")).err, plan);
     }
-    kvctl(at, &format!("kube undelete --incident {}", id - 1)).fails_with("has no incident");
+    kvctl(at, &format!("kube undelete --incident {}", id - 2)).fails_with("has no incident");
 
     let whole = format!("undelete --incident {id} --apply");
     for part in [

@@ -40,10 +40,12 @@ impl<'a> Finder<'a> {
         Deletions::read(self.decoder, &mut reader, after, until).await
     }
 
-    pub(super) async fn last_incident(&mut self) -> Result<i64, Failure> {
+    pub(super) async fn last_incident(&mut self, horizon: i64) -> Result<[i64; 2], Failure> {
         let mut reader = deletions::reader(self.source, self.decoder);
-        if let Some(id) = deletions::last_incident(self.decoder, &mut reader).await? {
-            return Ok(id);
+        if let Some(revisions) =
+            deletions::last_incident(self.decoder, &mut reader, horizon).await?
+        {
+            return Ok(revisions);
         }
         Err(failed(format!(
             "the history has no incident; '{}' also lists routine deletions",
@@ -51,21 +53,24 @@ impl<'a> Finder<'a> {
         )))
     }
 
-    /// `id` may be any revision of the incident.
-    pub(super) async fn by_incident(&mut self, id: i64) -> Result<Findings, Failure> {
-        let after = When::Revision(id).before();
+    /// Finds the incident that includes `revision`. `first` is its earliest revision that is known.
+    pub(super) async fn by_incident(
+        &mut self,
+        [first, revision]: [i64; 2],
+    ) -> Result<Findings, Failure> {
+        let after = When::Revision(first).before();
         let all = self.read(Some(after), None).await?;
-        let Some(incident) = all.incident_at(id) else {
+        let Some(incident) = all.incident_at(revision) else {
             note_gaps(&all.gaps, false);
             return Err(failed(format!(
-                "the history has no incident {id}; '{}' lists those that it has",
+                "the history has no incident {first}; '{}' lists those that it has",
                 suggest::kube("incidents")
             )));
         };
-        if incident.id < id {
-            let first_revision = incident.id;
+        let id = incident.id;
+        if id < first && first == revision {
             drop(all);
-            return Box::pin(self.by_incident(first_revision)).await;
+            return Box::pin(self.by_incident([id, revision])).await;
         }
 
         let mut findings = Findings {

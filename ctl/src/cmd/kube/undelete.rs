@@ -79,7 +79,8 @@ pub(super) struct Undelete {
 /// while kvctl waits.
 #[derive(Clone, Copy)]
 enum Scope {
-    Incident(i64),
+    /// Two of its revisions. Amid a trickle of deletions, where it begins depends on how far back the history is read.
+    Incident([i64; 2]),
     /// `horizon` is the revision at the start.
     Period {
         since: When,
@@ -115,9 +116,10 @@ impl Undelete {
             ));
         }
 
+        let horizon = cluster::revision(&mut source, &decoder).await?;
         let mut guard = VolumeGuard::new(&self.apply, &decoder);
         guard.check(&mut source).await?;
-        let scope = self.scope(&mut source, &decoder).await?;
+        let scope = self.scope(horizon, &mut source, &decoder).await?;
         let mut planned = self.plan_and_guard(scope, &mut guard, &mut source, &decoder).await?;
 
         if self.apply.prints_manifests() {
@@ -144,16 +146,21 @@ impl Undelete {
         Finder { selection: &self.selection, selector: self.selector.as_ref(), source, decoder }
     }
 
-    async fn scope(&self, source: &mut Source, decoder: &Decoder) -> Result<Scope, Failure> {
+    async fn scope(
+        &self,
+        horizon: i64,
+        source: &mut Source,
+        decoder: &Decoder,
+    ) -> Result<Scope, Failure> {
         if let Some(id) = self.incident {
-            Ok(Scope::Incident(id))
+            Ok(Scope::Incident([id, id]))
         } else if self.last {
-            let id = self.finder(source, decoder).last_incident().await?;
+            let [id, last] = self.finder(source, decoder).last_incident(horizon).await?;
             // By the time of a second attempt, --last may mean another incident.
             print::kvctl_note(&format!("to repeat this, replace --last with --incident {id}"));
-            Ok(Scope::Incident(id))
+            Ok(Scope::Incident([id, last]))
         } else if let Some(since) = self.since {
-            Ok(Scope::Period { since, horizon: cluster::revision(source, decoder).await? })
+            Ok(Scope::Period { since, horizon })
         } else {
             Ok(Scope::Named)
         }
@@ -168,7 +175,7 @@ impl Undelete {
         let namespaces = if self.all_namespaces { Namespaces::All } else { Namespaces::Default };
         let mut finder = self.finder(source, decoder);
         match (scope, &self.from_backup) {
-            (Scope::Incident(id), _) => finder.by_incident(id).await,
+            (Scope::Incident(revisions), _) => finder.by_incident(revisions).await,
             (Scope::Period { since, horizon }, _) => {
                 finder.by_period(since, self.until, horizon, namespaces).await
             }

@@ -106,25 +106,31 @@ pub(crate) async fn first_change(
     Ok(None)
 }
 
-/// Reads the history backwards until it finds an incident, and returns its number.
+/// Reads the history backwards from the revision `horizon` until it finds an incident. Returns the revisions of
+/// its first and its last deletion.
 pub(crate) async fn last_incident(
     decoder: &Decoder,
     reader: &mut HistoryReader<'_>,
-) -> Result<Option<i64>, Failure> {
+    horizon: i64,
+) -> Result<Option<[i64; 2]>, Failure> {
     let Keys { key, range_end } = decoder.below("");
     let request = ChangesRequest {
         key,
         range_end,
+        until: Some(after_revision(horizon)),
         newest_first: true,
         with_values: true,
         ..Default::default()
     };
     let mut pages = ChangePages::new(request);
+    let mut searched_from = i64::MAX;
     while let Some(changes) = pages.next(reader).await? {
         for change in changes {
             let mut alone = Deletions::new(decoder);
             let entry = alone.add(&Versions::of(&change)?, change.revision);
-            if !entry.is_some_and(|it| it.deletion.can_start_incident) {
+            if change.revision >= searched_from
+                || !entry.is_some_and(|it| it.deletion.can_start_incident)
+            {
                 continue;
             }
 
@@ -136,8 +142,12 @@ pub(crate) async fn last_incident(
             all.read_span(reader, [earlier, Some(after_revision(change.revision))], true).await?;
             all.find_causes();
             if let Some(incident) = all.incidents().first() {
-                return Ok(Some(incident.id));
+                return Ok(incident
+                    .entries
+                    .last()
+                    .map(|last| [incident.id, last.deletion.revision]));
             }
+            searched_from = all.entries.first().map_or(change.revision, |it| it.deletion.revision);
         }
     }
     Ok(None)
@@ -304,7 +314,18 @@ impl<'a> Deletions<'a> {
         let mut spanning = self.all_incidents();
         spanning.retain(|it| it.id <= revision && it.revisions().any(|own| own >= revision));
         let exact = spanning.iter().position(|it| it.revisions().any(|own| own == revision));
-        spanning.into_iter().nth(exact.unwrap_or(0))
+        spanning.into_iter().nth(exact.unwrap_or(0)).or_else(|| self.incident_right_after(revision))
+    }
+
+    /// A deletion that starts an incident while it is encrypted may turn out to be routine once it can be read.
+    fn incident_right_after(&self, revision: i64) -> Option<Incident<'_>> {
+        let named = self
+            .entries
+            .iter()
+            .find(|it| it.deletion.revision == revision && it.version.is_some())?;
+        let next = self.all_incidents().into_iter().rfind(|it| it.id > revision)?;
+        let pause_ms = next.entries[0].deletion.time_ms.abs_diff(named.deletion.time_ms);
+        (pause_ms <= incidents::PAUSE_MS).then_some(next)
     }
 
     fn all_incidents(&self) -> Vec<Incident<'_>> {
