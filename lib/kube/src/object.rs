@@ -115,7 +115,8 @@ impl Object {
     }
 
     /// False for a custom resource, and for a kind of a later release.
-    pub(crate) fn is_built_in(&self) -> bool {
+    #[must_use]
+    pub fn is_built_in(&self) -> bool {
         crate::schema::find_kind(self.text("/apiVersion"), self.kind()).is_some()
     }
 

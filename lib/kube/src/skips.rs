@@ -1,5 +1,7 @@
 //! The reasons for which a deleted object does not come back.
 
+use std::collections::BTreeMap;
+
 use serde_json::Value;
 
 use crate::findings::{Chosen, Deleted, Surroundings};
@@ -43,19 +45,30 @@ fn defines(definition: &Object, object: &Object) -> bool {
         == (object.group(), object.kind())
 }
 
-/// True for a routine object, unless it [may hold the state](Object::may_hold_state) of something that comes back.
-pub(crate) fn is_left_to_controllers(one: &Deleted, deleted: &[Deleted]) -> bool {
-    let object = &one.object;
-    let needs_it = |other: &Deleted| match object.controller() {
-        Some(owner) => {
-            owner["uid"] == other.object.json["metadata"]["uid"]
-                && !is_left_finished(other, deleted)
+/// Returns a test for routine objects. It excepts those that [may hold the state](Object::may_hold_state) of an owner
+/// or a definition which has taken them along, and comes back.
+pub(crate) fn left_to_controllers(deleted: &[Deleted]) -> impl Fn(&Deleted) -> bool {
+    let by_uid: BTreeMap<&str, &Deleted> =
+        deleted.iter().map(|it| (it.object.text("/metadata/uid"), it)).collect();
+    let definitions: Vec<&Deleted> =
+        deleted.iter().filter(|it| it.object.kind() == "CustomResourceDefinition").collect();
+    move |one| {
+        if one.chosen == Chosen::AsSubject || !one.object.is_routine(&one.path) {
+            return false;
         }
-        None => defines(&other.object, object),
-    };
-    one.chosen != Chosen::AsSubject
-        && object.is_routine(&one.path)
-        && !(object.may_hold_state() && deleted.iter().any(needs_it))
+        let parent = match one.object.controller() {
+            Some(owner) => by_uid.get(owner["uid"].as_str().unwrap_or_default()),
+            None => definitions.iter().find(|it| defines(&it.object, &one.object)),
+        };
+        // A namespace may delete a dependent before its owner. A definition always goes first.
+        let went_with = |parent: &Deleted| {
+            parent.revision <= one.revision
+                || one.object.controller().is_some() && parent.incident == one.incident
+        };
+        let parent_returns =
+            parent.is_some_and(|it| went_with(it) && !is_left_finished(it, deleted));
+        !(one.object.may_hold_state() && parent_returns)
+    }
 }
 
 /// True for an object that runs once, and that the user has not named.

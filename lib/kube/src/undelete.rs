@@ -108,9 +108,10 @@ pub fn plan(mut deleted: Vec<Deleted>, routine: Vec<String>, now: &Surroundings)
     // Claims are decided before the workloads that need them.
     deleted.sort_by_key(|it| rank(it.object.kind()));
     let parents = skips::parents(&deleted, now);
+    let is_left_to_controllers = skips::left_to_controllers(&deleted);
     let mut left_out = BTreeMap::from([(MADE_AGAIN, routine)]);
     for one in &deleted {
-        if skips::is_left_to_controllers(one, &deleted) {
+        if is_left_to_controllers(one) {
             left_out.entry(MADE_AGAIN).or_default().push(one.object.full_name());
             continue;
         }

@@ -153,9 +153,15 @@ fn cut_off<'a>(claim: &Deleted, volumes: &'a [Object]) -> Option<&'a Object> {
     volumes.iter().find(is_left).filter(|_| is_replaced)
 }
 
-/// Returns the way to bind such a volume again.
+/// Returns the way to bind such a volume again, or says that it is gone.
 pub(crate) fn advice(claim: &Deleted, volumes: &[Object]) -> Option<String> {
-    let volume = cut_off(claim, volumes)?.name();
+    let volume = claim.object.text("/spec/volumeName");
+    if cut_off(claim, volumes).is_none() {
+        let is_replaced = claim.object.is("PersistentVolumeClaim")
+            && !["", claim.present.as_ref()?.text("/spec/volumeName")].contains(&volume);
+        let name = claim.object.name();
+        return is_replaced.then(|| format!("LOST: the claim {name} was created again, and its old volume {volume} is gone or taken"));
+    }
     let (name, namespace, origin) = (claim.object.name(), claim.object.namespace(), &claim.origin);
     Some(format!(
         "the claim {name} was created again without its data, which is on the released volume {volume}. To bind \

@@ -201,8 +201,15 @@ fn the_records_of_a_network_plugin_come_back_only_with_their_definition() {
 
     write(at, "del /registry/crd.projectcalico.org/ipamblocks/first");
     assert_eq!(kvctl(at, "kube undelete --since 1h -A --dry-run").ok(), "");
-    write(at, &format!("del /registry/{path}"));
-    assert!(kvctl(at, "kube undelete --since 1h -A --dry-run").ok().contains("/first"));
+    store(
+        at,
+        "crd.projectcalico.org/ipamblocks/second",
+        "crd.projectcalico.org/v1/IPAMBlock",
+        json!({}),
+    );
+    write(at, "del --prefix /registry/");
+    let planned = kvctl(at, "kube undelete --since 1h -A --dry-run").ok();
+    assert!(planned.contains("/second") && !planned.contains("/first"), "{planned}");
 }
 
 #[test]

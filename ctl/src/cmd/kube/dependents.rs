@@ -1,9 +1,10 @@
-//! Warns of what the garbage collector deletes once an object is gone.
+//! Finds what the garbage collector deletes once an object is gone.
 
 use std::collections::BTreeSet;
 
+use kube::findings::Deleted;
 use kube::resources::counted;
-use kube::undelete::name_some;
+use kube::undelete::{Terminating, name_some};
 use kube::{Detail, Object};
 
 use crate::failure::Failure;
@@ -52,6 +53,39 @@ pub(super) async fn warn(
         ));
     }
     Ok(())
+}
+
+/// Returns the Secrets, ConfigMaps and Services of deleted custom resources that the garbage collector has
+/// yet to reach. They can come back only after it has, because their owners return with new UIDs.
+pub(super) async fn uncollected(
+    deleted: &[Deleted],
+    source: &mut Source,
+    decoder: &Decoder,
+) -> Result<Vec<Terminating>, Failure> {
+    let owners = deleted.iter().filter(|it| {
+        it.present.is_none() && !it.object.is_built_in() && !it.object.is_routine(&it.path)
+    });
+    let gone: BTreeSet<&str> = owners.map(|it| it.object.text("/metadata/uid")).collect();
+    let mut uncollected = Vec::new();
+    if gone.is_empty() {
+        return Ok(uncollected);
+    }
+
+    let mut visit = |kv: proto::KeyValue| {
+        if let Some(place) = decoder.place(&kv.key)
+            && let Ok(object) = decoder.try_decode(&kv, Detail::Metadata)
+            && !object.is_terminating()
+            && object.owner_uids().next().is_some()
+            && object.owner_uids().all(|uid| gone.contains(uid))
+        {
+            uncollected.push(Terminating { path: place.path(), object });
+        }
+        Ok(())
+    };
+    for folder in ["secrets/", "configmaps/", "services/specs/"] {
+        source.each(decoder.below(folder), None, &mut visit).await?;
+    }
+    Ok(uncollected)
 }
 
 impl Dependent {

@@ -16,7 +16,7 @@ use super::findings::{Findings, surroundings};
 use super::restore::restore;
 use super::selection::{Namespaces, Selection};
 use super::volume_guard::VolumeGuard;
-use super::{cluster, failed, show, waiting};
+use super::{cluster, dependents, failed, show, waiting};
 use crate::arguments::moment::{ABOUT_MOMENTS, When};
 use crate::failure::{Exit, Failure};
 use crate::operations::kube::store::{Decoder, Source, StorageArgs};
@@ -192,7 +192,11 @@ impl Undelete {
     ) -> Result<Planned, Failure> {
         let mut findings = self.find(scope, source, decoder).await?;
         let mut deleted = findings.decode(source, decoder).await?;
-        if findings.is_outdated {
+        let uncollected = dependents::uncollected(&deleted, source, decoder).await?;
+        // A dependent that was collected between those two reads is in neither.
+        let has_custom_resource =
+            deleted.iter().any(|it| !it.object.is_built_in() && !it.object.is_routine(&it.path));
+        if findings.is_outdated || has_custom_resource {
             findings = self.find(scope, source, decoder).await?;
             deleted = findings.decode(source, decoder).await?;
         }
@@ -200,6 +204,8 @@ impl Undelete {
 
         let mut plan = kube::undelete::plan(deleted, findings.routine, &now);
         plan.notes = [findings.notes, plan.notes].concat();
+        plan.is_partial |= !uncollected.is_empty();
+        plan.terminating.extend(uncollected);
         plan.neighbours = findings.neighbours;
         Ok(Planned {
             plan,

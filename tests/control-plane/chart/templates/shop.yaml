@@ -27,7 +27,7 @@ kind: StatefulSet
 metadata: {name: db}
 spec:
   serviceName: db
-  persistentVolumeClaimRetentionPolicy: {whenDeleted: Delete}
+  persistentVolumeClaimRetentionPolicy: {whenDeleted: {{ .Values.claims | default "Delete" }}}
   selector: {matchLabels: {app: db}}
   template:
     metadata: {labels: {app: db}}
