@@ -2,6 +2,8 @@
 
 use std::path::PathBuf;
 
+use base::text::{Zone, format_time, now_ms};
+
 use super::*;
 use crate::ctl::terminal::Terminal;
 
@@ -74,10 +76,18 @@ fn a_replay_that_differs_from_the_recorded_revision_is_refused() {
     fs::create_dir(work_dir.path().join("backups")).unwrap();
     let mut a = work_dir.start("a", "init --backup-to backups --backup-log-every 1h");
     wait("the first backup", || a.kvctl("backups").find(".db"));
-    // Each stop archives one piece: with the revisions 2 and 3, and with 4 and 5.
+    // Each stop archives the rest of the log: up to revision 3, and up to 5.
+    let mut after_failed_txn = String::new();
+    let mut before_last_start = Vec::new();
     for _ in 0..2 {
         a.stop();
+        before_last_start = files_below(&work_dir.path().join("backups"));
         a = work_dir.spawn("a", "a", &a.address, "--config-file a/kvd.yaml");
+        a.kvctl("get key");
+        assert!(!a.try_kvctl("update missing value").status.success());
+        let now = || format_time(now_ms(), Zone::Utc);
+        after_failed_txn = now();
+        wait("the next second", || (now() != after_failed_txn).then_some(()));
         a.kvctl("put key first");
         a.kvctl("put key second");
         // The proof of the first write applies this too, which must not reach the result.
@@ -88,12 +98,15 @@ fn a_replay_that_differs_from_the_recorded_revision_is_refused() {
     // kvd 1.2.0 gave such names to the pieces after a repair.
     for path in files_below(&work_dir.path().join("backups")) {
         let Some((stem, revision)) = path.to_str().unwrap().rsplit_once("-r") else { continue };
-        if let Ok(revision @ 4..) = revision.parse::<i64>() {
+        if let Ok(revision) = revision.parse::<i64>()
+            && !before_last_start.contains(&path)
+        {
             fs::rename(&path, format!("{stem}-r{}", revision + BUMP)).unwrap();
         }
     }
     let restore = |options: &str| run_kvd(work_dir.path(), &format!("restore backups {options}"));
-    for options in ["--output newest.db", "--revision 4 --output within-a-piece.db"] {
+    let by_time = format!("--time {after_failed_txn} --output same-revision.db");
+    for options in ["--output newest.db", &by_time, "--revision 4 --output within-a-piece.db"] {
         let error = restore(options).unwrap_err();
         assert!(
             error.contains("does not reproduce") && error.contains("--revision 3 restores"),

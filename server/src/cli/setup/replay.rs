@@ -18,6 +18,7 @@ use std::time::{Duration, Instant};
 use anyhow::{Context, anyhow, ensure};
 use base::text::{self, Zone};
 use etcd_data::check_free_space;
+use proto::internal::command::Op;
 use store::disk::remove_all;
 use store::engine::{Engine, SledEngine, SledOptions};
 use store::entry::Entry;
@@ -60,7 +61,7 @@ pub(super) fn reach_goal(
     let bytes = backup.packed_bytes()?;
     check_free_space(dir, 2 * bytes)?;
     let store = open_store(backup, &scratch.0)?;
-    let mut proven = revision;
+    let mut proven = Proven::at(revision);
     let reached = log.apply(&store, goal, &mut proven)?;
     let sizes = store.sizes();
     let data = store.snapshot_source();
@@ -96,6 +97,19 @@ fn open_store(backup: &Snapshot, scratch: &Path) -> anyhow::Result<Arc<Store>> {
         Arc::new(SledEngine::open(&scratch.join("db"), SledOptions::default())?);
     snapshot::load(backup, &engine)?;
     Ok(Store::open(engine, StoreOptions::default())?)
+}
+
+/// The last revision on which the replay and the archive have agreed.
+struct Proven {
+    revision: i64,
+    /// A transaction that fails only in the replay leaves the revision as it is, so it needs a proof of its own.
+    has_later_txn: bool,
+}
+
+impl Proven {
+    fn at(revision: i64) -> Self {
+        Self { revision, has_later_txn: false }
+    }
 }
 
 /// The pieces that follow a backup without a gap. They are checked, and are local files without encryption.
@@ -179,11 +193,12 @@ impl<'a> FetchedLog<'a> {
     }
 
     /// Applies further pieces, until a recorded revision has confirmed the present one.
-    fn prove(&self, store: &Store, proven: &mut i64) -> anyhow::Result<()> {
+    fn prove(&self, store: &Store, proven: &mut Proven) -> anyhow::Result<()> {
         let reached = store.revision();
         let last_recorded = self.pieces.iter().rposition(|file| file.time_and_revision().is_some());
         for file in &self.pieces[..last_recorded.map_or(0, |last| last + 1)] {
-            if *proven >= reached || file.last.index <= store.applied().index {
+            let is_proven = proven.revision >= reached && !proven.has_later_txn;
+            if is_proven || file.last.index <= store.applied().index {
                 continue;
             }
             let content = fs::read(self.dir.join(file.to_string()))?;
@@ -198,19 +213,24 @@ impl<'a> FetchedLog<'a> {
         Ok(())
     }
 
-    /// `proven` is the last revision on which the replay and the archive have agreed.
-    fn finish_piece(&self, store: &Store, file: &LogFile, proven: &mut i64) -> anyhow::Result<()> {
+    fn finish_piece(
+        &self,
+        store: &Store,
+        file: &LogFile,
+        proven: &mut Proven,
+    ) -> anyhow::Result<()> {
         if let Some((_, recorded)) = file.time_and_revision() {
             ensure!(
                 store.revision() == recorded,
                 "the archived WAL does not reproduce the cluster's data: it leads to revision {}, where {} \
                  records {recorded}. This happens if kvd 1.2.0 has repaired a single member since the last \
                  full backup. Nothing was changed. If the member still runs, make a new backup with kvctl \
-                 backups now. Otherwise, --revision {proven} restores the last state that is known to be right",
+                 backups now. Otherwise, --revision {} restores the last state that is known to be right",
                 store.revision(),
-                self.timeline.path(file)
+                self.timeline.path(file),
+                proven.revision
             );
-            *proven = recorded;
+            *proven = Proven::at(recorded);
         }
         // As the maintenance thread does, so that memory and disk stay bounded.
         while store.compact_step()? {}
@@ -221,7 +241,7 @@ impl<'a> FetchedLog<'a> {
     }
 
     /// Applies the entries up to the goal.
-    fn apply(&self, store: &Store, goal: Goal, proven: &mut i64) -> anyhow::Result<Reached> {
+    fn apply(&self, store: &Store, goal: Goal, proven: &mut Proven) -> anyhow::Result<Reached> {
         let wanted_ms = if let Goal::Time(period) = goal { Some(period.last_ms) } else { None };
         // The clock of a machine that has just been set up may be behind.
         let times =
@@ -244,6 +264,8 @@ impl<'a> FetchedLog<'a> {
                     let time_ms =
                         time_of(&entry).filter(|it| times.is_reliable(id.index as i64, *it));
                     latest_ms = latest_ms.max(time_ms);
+                    proven.has_later_txn |=
+                        matches!(&entry, Entry::Command(it) if matches!(it.op, Some(Op::Txn(_))));
                     if store.apply_within(id, entry.input(), None)?.events.is_some() {
                         last_change_ms = time_of(&entry).filter(|time_ms| *time_ms != 0);
                     }
