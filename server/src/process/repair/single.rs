@@ -78,8 +78,8 @@ impl Patient<'_> {
             && range.revision > revision
         {
             sentences.push(format!(
-                "The backups reach further, to revision {0}; to go back there, which discards all later \
-                 writes, run {1} --revision {0}",
+                "The backups reach further, to revision {0}; if you have not restored since and want to go \
+                 back there, which discards all later writes, run {1} --revision {0}",
                 range.revision,
                 self.restore_command(location, range)
             ));

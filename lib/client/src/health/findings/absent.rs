@@ -126,7 +126,10 @@ fn remedy(survey: &Survey, member: &Member, cause: &Diagnosis) -> String {
              data; {moved}{OR}if it is lost permanently, or its files are unusable: {replace}",
             on(&title, "kvctl doctor")
         ),
-        _ => format!("{first}; {OR}if it is lost permanently: {replace}"),
+        _ => format!(
+            "{first}; if it stops by itself, read its log first, because it may have the best data; \
+             {OR}if it is lost permanently: {replace}"
+        ),
     }
 }
 

@@ -46,7 +46,7 @@ pub(super) fn lost_writes(survey: &Survey) -> Vec<Finding> {
     let to_finding = |lost: &LostWrites| {
         let why = "clients are working with outdated data; a disk has dropped writes, or kvd was started \
                    on an old card or an old copy of its files. Certificates that were revoked meanwhile \
-                   are valid again, so check kvctl cert list";
+                   may be valid again, so check kvctl cert list";
         let fix = format!(
             "if the disk with the newer data still works, stop kvd and put that back. {OR}To keep the present \
              data, run {} and the alarm ends. {OR}To get the lost writes back instead, which discards \

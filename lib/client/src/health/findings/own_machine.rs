@@ -47,9 +47,10 @@ pub(super) fn no_answer(survey: &Survey) -> Vec<Finding> {
     let fix = match &survey.own_machine {
         Some(OwnMachine::LostSettings) => "write the member's settings again first".to_owned(),
         Some(OwnMachine::NotSetUp) if is_stopped => format!(
-            "this machine has no member of kvd. For a new cluster, see \0kvd init --help\0; {OR}if the cluster \
-             runs on other machines, run kvctl doctor there, or pass their --endpoints; {OR}only if all of \
-             them are lost, run \0sudo kvd restore <BACKUPS>\0"
+            "this machine has no member in /var/lib/kvd. If it has one elsewhere, such as in etcd.service, start \
+             that. For a new cluster, see \0kvd init --help\0; {OR}if the cluster runs on other machines, run \
+             kvctl doctor there, or pass their --endpoints; {OR}only if the data of all members is lost, run \
+             \0sudo kvd restore <BACKUPS>\0"
         ),
         Some(OwnMachine::SetUp { other_hosts }) if is_stopped => start_or_recover(other_hosts),
         _ => printable(&first.cause.advice),

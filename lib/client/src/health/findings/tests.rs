@@ -127,7 +127,8 @@ fn unreachable_members_are_reported() {
         |survey| make_unreachable(survey, 2, "connection refused"),
         urgent,
         "n3 does not answer at http://10.0.0.3:2379: connection refused",
-        "systemctl start kvd on n3; if it is lost permanently: kvctl member remove 3, then kvctl member \
+        "systemctl start kvd on n3; if it stops by itself, read its log first, because it may have the best \
+         data; if it is lost permanently: kvctl member remove 3, then kvctl member \
          add n3 --peer-urls http://10.0.0.3:2380",
     );
     expect_finding(

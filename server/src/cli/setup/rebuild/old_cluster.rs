@@ -128,6 +128,16 @@ impl OldCluster {
     }
 
     pub(in crate::cli::setup) fn check_is_down(&self) -> anyhow::Result<()> {
+        let is_certain = self.has_leader()
+            || self.is_majority(|peer| matches!(peer.answer, Answer::Member { .. }));
+        if self.is_up() && !is_certain {
+            bail!(
+                "cannot tell whether the cluster still has a quorum (running: {}), because not all members \
+                 report their state. Nothing was changed. If they use TLS, add this member's \
+                 --peer-cert-file, --peer-key-file and --peer-trusted-ca-file; otherwise stop them first",
+                self.running_names()
+            );
+        }
         if self.is_up() {
             bail!(
                 "the cluster still has a quorum (running: {}), so it needs no recovery. Nothing was changed. \
