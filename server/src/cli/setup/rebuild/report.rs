@@ -86,13 +86,18 @@ pub(in crate::cli::setup) fn print_newer_data(
         let newer = catalog.ranges.iter().filter(is_newer).filter(is_current);
         let Some(range) = newer.max_by_key(|range| range.until) else { continue };
         let id = range.cluster_id();
+        // Without a goal, a restore takes the cluster's latest range.
+        let has_later =
+            catalog.ranges.iter().any(|it| it.cluster_id() == id && it.until > range.until);
+        let goal =
+            if has_later { format!(" --revision {}", range.revision) } else { String::new() };
         let whose = match cluster_id.is_none_or(|own| own == id) {
             true => "newer data".to_owned(),
             false => format!("data of another cluster, {id:x}, which may be this one's successor"),
         };
         print_line(&format!(
             "Warning: the backups have {whose}: revision {}, as of {}. To use that instead, run:\n  \
-             kvd restore {} --cluster {id:x}{}",
+             kvd restore {} --cluster {id:x}{goal}{}",
             range.revision,
             in_both_zones(range.until * 1000),
             text::shell_word(location.to_string()),
