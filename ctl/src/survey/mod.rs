@@ -181,7 +181,16 @@ async fn survey_endpoints(options: &Options) -> Result<Survey, Failure> {
             return Ok(Survey { unmatched_endpoints: seen.unreachable, ..survey });
         };
         let mut searches = Vec::new();
-        let mut list = members(options, &seen.answers, cluster).await?;
+        let mut list = match members(options, &seen.answers, cluster).await {
+            Ok(list) => list,
+            Err(failure) => {
+                if !seen.drop_stopped(options).await? {
+                    return Err(failure);
+                }
+                seen.wait_for_first(&mut probes).await?;
+                continue;
+            }
+        };
         // etcd's gRPC proxy lists itself, without an ID.
         survey.is_behind_proxy = list.members.iter().any(|member| member.id == 0);
         if survey.is_behind_proxy {

@@ -63,6 +63,15 @@ impl EndpointAnswers {
         }
     }
 
+    /// Asks the endpoints that have answered once more. Returns true if one of them has stopped since.
+    pub(super) async fn drop_stopped(&mut self, options: &Options) -> Result<bool, Failure> {
+        let earlier = std::mem::take(&mut self.answers);
+        for answer in &earlier {
+            self.add(probe_endpoint(options.clone(), answer.endpoint.clone()).await?);
+        }
+        Ok(self.answers.len() < earlier.len())
+    }
+
     /// Returns the cluster that most endpoints lead to, of several the first. `None` if no endpoint
     /// answers.
     pub(super) fn cluster(&mut self, endpoints: &[String]) -> Option<u64> {
