@@ -1,12 +1,9 @@
 //! Decides from an object's metadata whether its deletion has begun, and whether that can be a mistake.
 
 use base::routine_kinds::RoutineKind;
+use serde_json::{Value, json};
 
 use crate::{Object, schema};
-
-/// The merge patch that calls off a pending deletion. The API server refuses it, so it has to go to the store.
-pub const CALL_OFF: &str =
-    r#"{"metadata":{"deletionTimestamp":null,"deletionGracePeriodSeconds":null}}"#;
 
 impl Object {
     /// False once its deletion has begun. For a release of Helm, that is when Helm marks it as uninstalled.
@@ -86,7 +83,7 @@ impl Object {
         (!name.is_empty()).then(|| format!("{namespace}/{name}"))
     }
 
-    /// True if only finalizers keep it, so that [`CALL_OFF`] brings it back to life. A namespace and a definition
+    /// True if only finalizers keep it, so that [`Self::call_off_patch`] brings it back to life. A namespace and a definition
     /// also record their end in their status, and the kubelet does not start a Pod again. A Job would resume.
     #[must_use]
     pub fn can_call_off_deletion(&self) -> bool {
@@ -96,9 +93,32 @@ impl Object {
         self.is_terminating() && !is_final && !self.list("/metadata/finalizers").is_empty()
     }
 
+    /// Returns the merge patch that calls off its deletion. The API server refuses it, so it has to go to the store.
+    #[must_use]
+    pub fn call_off_patch(&self) -> Value {
+        let mut metadata = json!({ "deletionTimestamp": null, "deletionGracePeriodSeconds": null });
+        let finalizers = self.list("/metadata/finalizers");
+        let is_from_deletion =
+            |finalizer: &Value| finalizer == "foregroundDeletion" || finalizer == "orphan";
+        if finalizers.iter().any(is_from_deletion) {
+            metadata["finalizers"] =
+                finalizers.iter().filter(|it| !is_from_deletion(it)).cloned().collect();
+        }
+        json!({ "metadata": metadata })
+    }
+
     /// Says what an object that is being deleted waits for.
     #[must_use]
     pub fn waits_for(&self) -> String {
+        if !self.is_terminating() {
+            let patch = json!({ "metadata": { "ownerReferences": null } });
+            return format!(
+                "its owner is gone, but the garbage collector has not deleted it yet; to keep it, run: kubectl patch \
+                 {} -n {} --type merge -p '{patch}'",
+                self.full_name(),
+                self.namespace()
+            );
+        }
         let conditions = self.list("/status/conditions").iter().filter(|it| it["status"] == "True");
         let messages =
             conditions.filter(|_| self.is("Namespace")).filter_map(|it| it["message"].as_str());

@@ -10,6 +10,7 @@ pub struct Deleted {
     /// The key without the prefix of the API server.
     pub path: String,
     pub chosen: Chosen,
+    pub was_called_off: bool,
     pub incident: Option<i64>,
     /// The revision at which its deletion began; 0 if that is not known.
     pub revision: i64,

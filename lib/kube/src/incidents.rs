@@ -43,6 +43,8 @@ pub struct Deletion {
     pub time_ms: i64,
     /// The revision at which the deletion ended. `None` while the object is terminating.
     pub ended: Option<i64>,
+    /// True if the object was alive again at that revision.
+    pub was_called_off: bool,
 }
 
 /// The request that has led to a deletion.
@@ -103,7 +105,7 @@ fn inherited_cause<'a>(
     let causes = deletion.parents().filter_map(|name| {
         let (parent, cause) = parents.get(&name)?;
         // An owner goes before its dependents. The others go last, and their names can be used again.
-        let is_in_effect = matches!(name, Parent::Owner(_))
+        let is_in_effect = matches!(name, Parent::Owner(_)) && !parent.was_called_off
             || parent.ended.is_none_or(|ended| deletion.revision < ended);
         is_in_effect.then_some(*cause)
     });
@@ -319,6 +321,22 @@ mod tests {
         ];
         assert_eq!(incidents(&deletions), [1, 50, 1, 1, 112, 200]);
         assert_eq!(group(&deletions)[3].requested, 1);
+    }
+
+    #[test]
+    fn an_owner_takes_nothing_along_after_its_deletion_is_called_off() {
+        let owner = deleted(1, "example.org/widgets/shop/one", "Widget", json!({}));
+        let owned = |second| {
+            deleted(
+                second,
+                "secrets/shop/key",
+                "Secret",
+                json!({ "ownerReferences": [{ "uid": "one" }] }),
+            )
+        };
+        let deletions =
+            [Deletion { ended: Some(40), was_called_off: true, ..owner }, owned(30), owned(60)];
+        assert_eq!(incidents(&deletions), [1, 1, 60]);
     }
 
     #[test]

@@ -34,7 +34,7 @@ pub struct Plan {
     pub endangered: Vec<Endangered>,
     /// Objects that have to be gone before the rest can come back.
     pub terminating: Vec<Terminating>,
-    /// The words that name each object whose deletion can be called off, owners first.
+    /// For each deletion that can be called off, owners first: the arguments of `kvctl kube` that do it.
     pub pending: Vec<String>,
     /// Reason why nothing can come back yet.
     pub blocked: Option<String>,
@@ -99,7 +99,6 @@ pub fn name_some(names: &[String]) -> String {
 #[must_use]
 pub fn plan(mut deleted: Vec<Deleted>, routine: Vec<String>, now: &Surroundings) -> Plan {
     let mut plan = Plan { endangered: volumes::endangered_by(&deleted, now), ..Plan::default() };
-    plan.pending = pending(&deleted, now);
     if plan.block_on_subject(&deleted) {
         return plan;
     }
@@ -109,8 +108,17 @@ pub fn plan(mut deleted: Vec<Deleted>, routine: Vec<String>, now: &Surroundings)
     deleted.sort_by_key(|it| rank(it.object.kind()));
     let parents = skips::parents(&deleted, now);
     let is_left_to_controllers = skips::left_to_controllers(&deleted);
+    let terminating = deleted.iter().flat_map(|it| &it.present).filter(|it| it.is_terminating());
+    let terminating_uids: BTreeSet<&str> = terminating.map(|it| it.text("/metadata/uid")).collect();
     let mut left_out = BTreeMap::from([(MADE_AGAIN, routine)]);
     for one in &deleted {
+        if one.was_called_off {
+            left_out
+                .entry("their deletion was called off")
+                .or_default()
+                .push(one.object.full_name());
+            continue;
+        }
         if is_left_to_controllers(one) {
             left_out.entry(MADE_AGAIN).or_default().push(one.object.full_name());
             continue;
@@ -128,6 +136,11 @@ pub fn plan(mut deleted: Vec<Deleted>, routine: Vec<String>, now: &Surroundings)
 
         let action = match &one.present {
             Some(present) => plan.decide_existing(one, present),
+            None if one.chosen == Chosen::WithOthers
+                && one.object.owner_uids().any(|uid| terminating_uids.contains(uid)) =>
+            {
+                Err("their owner is still being deleted; run this again later")
+            }
             None => plan.decide_missing(one, &deleted, &parents, now),
         };
         match action {
@@ -142,25 +155,6 @@ pub fn plan(mut deleted: Vec<Deleted>, routine: Vec<String>, now: &Surroundings)
     }
     plan.add_general_notes();
     plan
-}
-
-/// Leaves out the objects that would be deleted again, because their namespace, definition or owner is beyond saving.
-fn pending(deleted: &[Deleted], now: &Surroundings) -> Vec<String> {
-    let parents = skips::parents(&[], now);
-    let is_lost = |uid: &str| {
-        let has_uid = |object: &Object| object.text("/metadata/uid") == uid;
-        deleted.iter().any(|it| has_uid(&it.object) && !it.present.as_ref().is_some_and(has_uid))
-    };
-    let can_stay = |object: &Object| {
-        object.can_call_off_deletion()
-            && skips::missing_parent(object, &parents).is_none()
-            && !object.owner_uids().any(is_lost)
-    };
-
-    let mut pending: Vec<&Deleted> =
-        deleted.iter().filter(|it| it.present.as_ref().is_some_and(can_stay)).collect();
-    pending.sort_by_key(|it| it.revision);
-    pending.into_iter().map(|it| it.words.clone()).collect()
 }
 
 impl Plan {
@@ -188,6 +182,7 @@ impl Plan {
         let living = now.claims.iter().filter(|it| !it.is_terminating());
         for claim in living.filter(|it| volumes::is_going(it, deleted)) {
             let path = format!("persistentvolumeclaims/{}/{}", claim.namespace(), claim.name());
+            self.notes.push(format!("{} waits: {}", claim.full_name(), claim.waits_for()));
             self.terminating.push(Terminating { path, object: claim.clone() });
         }
     }

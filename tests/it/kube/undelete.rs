@@ -410,6 +410,16 @@ fn calling_off_is_offered_before_a_finalizer_is_removed() {
         assert!(kvctl(at, &format!("kube undelete {words}")).err.contains(offer), "{words}");
     }
 
+    let mut claim = pending.clone();
+    claim["metadata"]["ownerReferences"] = json!([{ "apiVersion": "apps/v1", "kind": "StatefulSet", "name": "set", "uid": "uid-set" }]);
+    store(at, "persistentvolumeclaims/shop/data", "v1/PersistentVolumeClaim", claim);
+    let is_offered = || kvctl(at, "kube undelete pvc data -n shop").err.contains("called off");
+    assert!(is_offered());
+    delete(at, "statefulsets/");
+    assert!(!is_offered(), "the garbage collector would delete it again");
+    kvctl(at, "kube undelete --since 1h -A --dry-run")
+        .fails_with("their owner is still being deleted");
+
     store(at, "namespaces/shop", "v1/Namespace", pending);
     assert!(!kvctl(at, "kube undelete --since 1h -A").err.contains("called off"));
 }

@@ -245,6 +245,7 @@ impl<'a> Finder<'a> {
             chosen: Chosen::AsSubject,
             incident,
             revision: 0,
+            was_called_off: false,
             was_terminating: own.iter().any(|it| it.deletion.ended.is_none()),
             origin,
         });
@@ -292,6 +293,7 @@ impl<'a> Finder<'a> {
             chosen: Chosen::AsSubject,
             incident: None,
             revision: 0,
+            was_called_off: false,
             was_terminating: false,
             origin,
         });

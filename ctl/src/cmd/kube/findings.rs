@@ -31,6 +31,7 @@ pub(super) struct Wanted {
     pub(super) revision: i64,
     /// True if the history had not seen the end of its deletion.
     pub(super) was_terminating: bool,
+    pub(super) was_called_off: bool,
     /// The option that selects this version.
     pub(super) origin: String,
 }
@@ -83,6 +84,7 @@ impl Findings {
             incident,
             revision: entry.deletion.revision,
             was_terminating: entry.deletion.ended.is_none(),
+            was_called_off: entry.deletion.was_called_off,
             origin,
         });
         Ok(())
@@ -100,7 +102,15 @@ impl Findings {
         let mut deleted = Vec::new();
         let mut unreadable: BTreeMap<String, Vec<String>> = BTreeMap::new();
         for (one, present) in wanted.into_iter().zip(present) {
-            let Wanted { version, chosen, incident, revision, was_terminating, origin } = one;
+            let Wanted {
+                version,
+                chosen,
+                incident,
+                revision,
+                was_terminating,
+                was_called_off,
+                origin,
+            } = one;
             self.is_outdated |= was_terminating && present.is_none();
 
             let Some(place) = decoder.place(&version.key) else { continue };
@@ -110,6 +120,7 @@ impl Findings {
                     object,
                     present,
                     path: place.path(),
+                    was_called_off,
                     chosen,
                     incident,
                     revision,
@@ -147,14 +158,10 @@ pub(super) async fn still_gone<'e>(
     source: &mut Source,
     mut entries: Vec<&'e Entry>,
 ) -> Result<Vec<&'e Entry>, Failure> {
-    entries.retain(|it| !it.deletion.is_routine);
+    entries.retain(|it| !it.deletion.is_routine && !it.deletion.was_called_off);
     let present = read_present(source, entries.iter().filter_map(|it| it.version.clone())).await?;
-    let gone = entries.into_iter().zip(present).filter(|(entry, present)| match present {
-        Some(kv) => {
-            kv.create_revision == entry.deletion.create_revision
-                && (entry.deletion.ended.is_none() || entry.deletion.is_release_record)
-        }
-        None => true,
+    let gone = entries.into_iter().zip(present).filter(|(entry, present)| {
+        present.as_ref().is_none_or(|kv| kv.create_revision == entry.deletion.create_revision)
     });
     Ok(gone.map(|(entry, _)| entry).collect())
 }

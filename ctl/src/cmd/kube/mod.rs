@@ -3,6 +3,7 @@
 
 mod api;
 mod apply;
+mod call_off;
 mod changes;
 mod cluster;
 mod dependents;

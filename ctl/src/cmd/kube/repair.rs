@@ -7,8 +7,9 @@ use kube::{Detail, Object};
 use proto::KeyValue;
 use serde_json::Value;
 
+use super::findings::surroundings;
 use super::selection::{Selection, Target};
-use super::{dependents, failed, show};
+use super::{call_off, dependents, failed, show};
 use crate::failure::{Failure, Kind};
 use crate::format::changes::line_diff;
 use crate::operations::delete_confirmation::confirm;
@@ -160,19 +161,13 @@ async fn warn_of_removal(kv: &KeyValue, object: &Object, source: &mut Source, de
     if let Err(failure) = dependents::warn(object, source, decoder).await {
         print::kvctl_note(&format!("cannot look for the objects that it owns: {}", failure.text()));
     }
-    let namespace = source
-        .read(decoder.key(&format!("namespaces/{}", object.namespace())), None)
-        .await
-        .unwrap_or_default();
-    let is_doomed = namespace
-        .iter()
-        .flat_map(|kv| decoder.try_decode(kv, Detail::Metadata))
-        .any(|it| it.is_terminating());
-    if !is_doomed
-        && object.can_call_off_deletion()
+    if object.can_call_off_deletion()
         && let Some(place) = decoder.place(&kv.key)
+        && let Ok(now) = surroundings(source, decoder).await
+        && let Ok(Some(arguments)) =
+            call_off::arguments(object, &words(place), &now, source, decoder).await
     {
-        show::call_off(&[words(place)]);
+        show::call_off(&[arguments]);
     }
 }
 

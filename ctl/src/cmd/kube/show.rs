@@ -3,7 +3,6 @@
 use std::io::IsTerminal as _;
 
 use base::suggest;
-use kube::deletion::CALL_OFF;
 use kube::resources::counted;
 use kube::undelete::{Action, Plan};
 use kube::volumes::{self, Endangered};
@@ -37,18 +36,18 @@ pub(super) fn retain_commands(endangered: &[Endangered]) {
     }
 }
 
-/// `pending` are the words that name each object.
+/// `pending` are the arguments of `kvctl kube` for each object.
 pub(super) fn call_off(pending: &[String]) {
     if pending.is_empty() {
         return;
     }
     print::note("A pending deletion can be called off, which is safer than removing a finalizer:");
-    for words in pending {
-        print::note(&format!("  {}", suggest::kube(format!("edit {words} --patch '{CALL_OFF}'"))));
+    for arguments in pending {
+        print::note(&format!("  {}", suggest::kube(arguments)));
     }
     print::note(
-        "That does not undo what controllers have already deleted or cleaned up, and an object\n\
-         is deleted again if its namespace, CRD or owner is.",
+        "That does not undo what controllers have already deleted or cleaned up. If an object's\n\
+         owner is being deleted too, call that off first.",
     );
 }
 

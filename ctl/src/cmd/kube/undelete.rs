@@ -16,7 +16,7 @@ use super::findings::{Findings, surroundings};
 use super::restore::restore;
 use super::selection::{Namespaces, Selection};
 use super::volume_guard::VolumeGuard;
-use super::{cluster, dependents, failed, show, waiting};
+use super::{call_off, cluster, dependents, failed, show, waiting};
 use crate::arguments::moment::{ABOUT_MOMENTS, When};
 use crate::failure::{Exit, Failure};
 use crate::operations::kube::store::{Decoder, Source, StorageArgs};
@@ -202,10 +202,12 @@ impl Undelete {
         }
         let now = surroundings(source, decoder).await?;
 
+        let pending = call_off::for_plan(&deleted, &now, source, decoder).await?;
         let mut plan = kube::undelete::plan(deleted, findings.routine, &now);
         plan.notes = [findings.notes, plan.notes].concat();
         plan.is_partial |= !uncollected.is_empty();
         plan.terminating.extend(uncollected);
+        plan.pending = pending;
         plan.neighbours = findings.neighbours;
         Ok(Planned {
             plan,

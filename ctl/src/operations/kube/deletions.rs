@@ -277,6 +277,7 @@ impl<'a> Deletions<'a> {
 
         if !is_under_way && let Some(index) = self.terminating.remove(key) {
             self.entries[index].deletion.ended = Some(revision);
+            self.entries[index].deletion.was_called_off = is_alive;
         }
         if is_alive {
             return None;
