@@ -8,7 +8,8 @@ images=$lan/shared/images
 # Runs the commands from stdin, and prints the exit code and the output of each. Both end with a zero byte.
 serve_operator() {
   local name request output code
-  local -A inits
+  # Global, because the clean-up at the exit needs it too.
+  declare -gA inits
   for name in pi1 pi2 pi3; do
     mkdir -p "$cards/$name"
     mount -t tmpfs -o size=900M card "$cards/$name"
