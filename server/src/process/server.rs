@@ -552,8 +552,8 @@ async fn transfer_leadership(shared: &ReplicaContext) {
     match tokio::time::timeout(LEADER_TRANSFER_TIMEOUT, result).await {
         Ok(Ok(Ok(()))) => {}
         _ => tracing::warn!(
-            "the leadership was not transferred before the shutdown; the other members elect a \
-             new leader"
+            "the transfer of the leadership was not confirmed before the shutdown; if it failed, \
+             the other members elect a new leader"
         ),
     }
 }

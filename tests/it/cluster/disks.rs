@@ -39,7 +39,7 @@ async fn a_leader_with_a_slow_disk_transfers_the_leadership() {
     if !FaultyDisk::is_possible() || !targets_kvd() {
         return;
     }
-    let mut test = start_test_with(default_timers());
+    let mut test = start_test();
     let slow = test.cluster.leader().await.unwrap();
     // Longer than the other members need for a commit, even on a busy machine.
     let fault = DiskFault::Slow(Duration::from_secs(2));

@@ -1,5 +1,6 @@
 //! Decides when a leader hands over without being asked: because of its disk, or to a higher priority.
 
+use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
 use base::panics::lock;
@@ -47,7 +48,10 @@ impl Handover {
     /// Begins a transfer if one is due. A leader with followers must call this once in each `interval`.
     pub fn tick(&mut self, interval: Duration) {
         self.collect_result();
-        if self.attempt.is_some() || self.context.status().leader != self.context.member_id {
+        // A member that stops begins a transfer of its own.
+        let is_transferring =
+            self.attempt.is_some() || self.context.is_stopping.load(Ordering::Relaxed);
+        if is_transferring || self.context.status().leader != self.context.member_id {
             self.disk = SlowDiskDetector::default();
             return;
         }
