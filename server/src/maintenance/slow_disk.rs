@@ -1,10 +1,12 @@
 //! Detects disks that are slow to sync the log, which delays every write.
 
+use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
 use store::wal::{FLUSH_BUCKETS_US, Wal};
 
 use super::EVENTS_CHECK_INTERVAL;
+use crate::telemetry::metrics::METRICS;
 use crate::ticks;
 
 /// Shortest time between two log lines about a slow disk.
@@ -13,7 +15,7 @@ const SLOW_DISK_INTERVAL: Duration = Duration::from_secs(60);
 /// Time in microseconds above which a sync of the log is slow: half of the default election timeout.
 const SLOW_SYNC_US: u64 = 512_000;
 
-/// Logs that the disk is slow, at most once every [`SLOW_DISK_INTERVAL`].
+/// Logs that the disk is slow, at most once every [`SLOW_DISK_INTERVAL`], and reports a stall in the metrics.
 pub async fn watch_disk(wal: Wal) {
     let mut disk = SlowDisk::default();
     let mut interval = ticks::interval(EVENTS_CHECK_INTERVAL);
@@ -31,6 +33,8 @@ pub async fn watch_disk(wal: Wal) {
                 "slow disk: writes wait for the fsync of the log"
             );
         }
+        let waited = disk.waiting_since.map_or(0, |since| since.elapsed().as_secs());
+        METRICS.disk.sync_wait_seconds.store(waited, Ordering::Relaxed);
     }
 }
 

@@ -7,6 +7,7 @@ use proto::etcdserverpb::{CompactionRequest, LeaseGrantRequest, WatchCreateReque
 use tokio_stream::StreamExt as _;
 
 use super::*;
+use crate::monitor::kvctl;
 
 const STALLED: usize = 0;
 
@@ -47,6 +48,9 @@ async fn a_follower_serves_its_clients_and_gets_their_writes_back_after_a_crash(
     put(&cluster, STALLED, "key", "before").await;
     let hung = FaultyDisk::of(cluster.node(STALLED), DiskFault::Hangs).unwrap();
     assert_serves(&cluster, 100, "with a hung disk").await;
+    let is_reported =
+        async || kvctl(&cluster, "doctor").contains("has synced nothing").then_some(());
+    cluster.wait("doctor reports the disk", is_reported).await.unwrap();
 
     cluster.node(STALLED).signal(rustix::process::Signal::KILL).unwrap();
     drop(hung);

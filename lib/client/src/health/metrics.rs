@@ -21,6 +21,8 @@ pub struct MemberMetrics {
     pub fsync_p99: Option<f64>,
     /// 99.9th percentile of the same.
     pub fsync_p999: Option<f64>,
+    /// Seconds for which the current fsync of the log has been running.
+    pub stall: f64,
     /// In seconds. None for an etcd.
     pub election_timeout: Option<f64>,
     /// Number of new leaders since the member's start, and the seconds since then.
@@ -192,6 +194,7 @@ impl MemberMetrics {
                 "kvd_force_new_cluster" => metrics.has_force_new_cluster = value > 0.0,
                 "kvd_wal_last_term" => metrics.last_entry.get_or_insert_default().0 = value as u64,
                 "kvd_wal_last_index" => metrics.last_entry.get_or_insert_default().1 = value as u64,
+                "kvd_wal_stall_seconds" => metrics.stall = value,
                 "kvd_wal_on_btrfs" => metrics.is_log_on_btrfs = value > 0.0,
                 "kvd_leader_priority" => metrics.leader_priority = value,
                 "kvd_disk_size_bytes" => disk.size = value,

@@ -168,6 +168,8 @@ pub struct Traffic {
 }
 
 pub struct Disk {
+    /// Seconds for which entries have waited for a sync of the WAL that has not ended.
+    pub sync_wait_seconds: AtomicU64,
     /// Time to apply a batch of committed entries, and to hand out its events and results.
     pub runs: Histogram,
     pub checkpoints: Histogram,
@@ -247,6 +249,7 @@ impl Metrics {
             },
             clients: Traffic::new(),
             disk: Disk {
+                sync_wait_seconds: AtomicU64::new(0),
                 runs: Histogram::new(Buckets::DISK),
                 checkpoints: Histogram::new(Buckets::DISK),
                 snapshots: Histogram::new(Buckets::SNAPSHOT),

@@ -19,6 +19,8 @@ const DEFAULT_QUOTA_BYTES: i64 = 2 << 30;
 /// Limit for the 99th percentile of fsync times, in seconds. It is the heartbeat interval: a leader
 /// of etcd with a slower disk loses its leadership.
 pub const FSYNC_S_MAX: f64 = 0.1;
+/// Seconds from which a stall counts as a hung disk. Those of a working SD card are shorter.
+const HUNG_SECONDS: f64 = 10.0;
 /// Used share of a card's endurance, and days that the rest lasts, at which there is a warning.
 const WORN_SHARE: f64 = 0.8;
 const WORN_DAYS_LEFT: f64 = 90.0;
@@ -216,6 +218,25 @@ pub(super) fn full_disks(survey: &Survey) -> Vec<Finding> {
             fix = format!("{first}. {OR}Otherwise, {fix}");
         }
         Some(Finding::new(severity, what, why, fix).notify("disk-space", Some(member)))
+    };
+    survey.answering().filter_map(to_finding).collect()
+}
+
+/// Finds disks that have stopped. Nothing else shows them, because their members go on serving from memory.
+pub(super) fn hung_disks(survey: &Survey) -> Vec<Finding> {
+    let to_finding = |(member, answer): (&Member, &MemberAnswer)| {
+        let stall = answer.metrics.as_ref().ok()?.stall;
+        let title = member.title();
+        let what =
+            format!("the disk of {title} hangs: it has synced nothing for {stall:.0} seconds");
+        let why = "this member confirms no writes, so it counts as failed even while it answers";
+        let fix = format!(
+            "look for I/O errors with {}, and restart that machine before you stop any other; \
+             if it happens again, replace the card",
+            on(&title, "journalctl --dmesg")
+        );
+        let finding = Finding::new(Severity::Warning, what, why, fix);
+        (stall >= HUNG_SECONDS).then(|| finding.notify("hung-disk", Some(member)))
     };
     survey.answering().filter_map(to_finding).collect()
 }

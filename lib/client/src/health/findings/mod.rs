@@ -128,6 +128,7 @@ const RULES: &[fn(&Survey) -> Vec<Finding>] = &[
     two_clusters::other_clusters,
     network::changed_addresses,
     copies::diverged,
+    data::hung_disks,
     quorum::no_leader,
     quorum::separated_by_tls,
     absent::unresponsive,

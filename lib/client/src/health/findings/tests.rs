@@ -47,6 +47,7 @@ fn answer(member_id: u64) -> MemberAnswer {
         kvd_version: None,
         fsync_p99: Some(0.004),
         fsync_p999: Some(0.03),
+        stall: 0.0,
         election_timeout: Some(1.0),
         elections: 1.0,
         uptime: 36_000.0,

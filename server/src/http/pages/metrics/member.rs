@@ -1,6 +1,7 @@
 //! Metrics that are read from the member when the page is requested.
 
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use base::panics;
@@ -242,6 +243,14 @@ impl MemberMetrics {
         if let Some((p99, p999)) = recent.sync_p99.zip(recent.sync_p999) {
             text.gauge("kvd_recent_fsync_p99_seconds", help, p99);
             text.gauge("kvd_recent_fsync_p999_seconds", help, p999);
+        }
+        let waited = METRICS.disk.sync_wait_seconds.load(Ordering::Relaxed);
+        if waited > 0 {
+            text.gauge(
+                "kvd_wal_stall_seconds",
+                "Time for which the current fsync of the WAL has been running.",
+                waited,
+            );
         }
     }
 
