@@ -138,6 +138,9 @@ impl<'a> Home<'a> {
             others.clear();
         }
 
+        if mishaps.iter().any(|(_, harm)| *harm == Harm::TornAtBackup) {
+            self.insist("kvctl backups now");
+        }
         self.site.call("lose_power", &[&harmed[..], &others].concat()).expect_success();
         for (machine, harm) in mishaps {
             self.transcript += &format!("\n(mishap: {machine} {harm:?})\n");
@@ -160,6 +163,7 @@ impl<'a> Home<'a> {
         let function = match harm {
             _ if self.dead.contains(machine) => return,
             Harm::Torn => return self.overwrite_wal_end(machine, 1, 0xa5),
+            Harm::TornAtBackup => return self.overwrite_backup_report(machine),
             Harm::Dropped => return self.overwrite_wal_end(machine, DROPPED_PAGES, 0),
             Harm::FullDisk => "fill_card",
             Harm::LostSettings => "lose_settings",
@@ -176,13 +180,27 @@ impl<'a> Home<'a> {
         self.site.call(function, &[machine]).expect_success();
     }
 
-    fn overwrite_wal_end(&mut self, machine: Machine, pages: usize, byte: u8) {
-        // No story fills the first megabyte of the first segment. A member that is being replaced has none.
+    /// Returns the first segment and its first megabyte, which no story fills. A member that is being replaced
+    /// has none.
+    fn open_wal(&self, machine: Machine) -> Option<(fs::File, Vec<u8>)> {
         let segment = self.site.data_dir(machine).join("member/wal/00000001.wal");
-        let Ok(file) = fs::File::options().read(true).write(true).open(segment) else { return };
+        let file = fs::File::options().read(true).write(true).open(segment).ok()?;
         let mut content = vec![0; 1 << 20];
         let length = file.read_at(&mut content, 0).unwrap();
-        let last_written = content[..length].iter().rposition(|byte| *byte != 0).unwrap_or(0);
+        content.truncate(length);
+        Some((file, content))
+    }
+
+    fn overwrite_backup_report(&self, machine: Machine) {
+        let (file, content) = self.open_wal(machine).unwrap();
+        let field = b"is_encrypted";
+        let report = content.windows(field.len()).rposition(|bytes| bytes == field).unwrap();
+        file.write_all_at(b"garbage", report as u64).unwrap();
+    }
+
+    fn overwrite_wal_end(&mut self, machine: Machine, pages: usize, byte: u8) {
+        let Some((file, content)) = self.open_wal(machine) else { return };
+        let last_written = content.iter().rposition(|byte| *byte != 0).unwrap_or(0);
 
         for page in (0..=last_written / PAGE_BYTES).rev().take(pages) {
             file.write_all_at(&[byte; PAGE_BYTES], (page * PAGE_BYTES) as u64).unwrap();

@@ -18,7 +18,7 @@ use std::sync::Mutex;
 use self::home::Home;
 use self::operator::{Operator, Until};
 use self::site::Site;
-use self::story::Harm::{Dead, Dropped, Torn};
+use self::story::Harm::{Dead, Dropped, Torn, TornAtBackup};
 use self::story::Outage::{Blackout, BlackoutWithSlowBoot, Local};
 use self::story::Timing::{Afterwards, DuringManualRepair, DuringSelfRepair};
 use self::story::{Shape, Story};
@@ -104,7 +104,9 @@ fn a_machine_that_dies_in_its_repair_is_replaced() {
 #[test]
 #[ignore = "slow"]
 fn the_backups_of_a_single_member_are_right_after_its_repair() {
-    tell(&Story::of(Shape::One).then(Afterwards, Local, &[("pi1", Torn)]));
+    for harm in [Torn, TornAtBackup] {
+        tell(&Story::of(Shape::One).then(Afterwards, Local, &[("pi1", harm)]));
+    }
 }
 
 struct Ending {

@@ -31,6 +31,8 @@ impl Shape {
 pub(super) enum Harm {
     /// The last page of the WAL has garbage.
     Torn,
+    /// The first entry after a backup has garbage, so the entries that remain show no break in the archive.
+    TornAtBackup,
     /// The last pages of the WAL look as if they had never been written.
     Dropped,
     FullDisk,
