@@ -254,7 +254,13 @@ async fn a_backup_survives_one_passing_error() {
 #[tokio::test]
 async fn a_lasting_error_fails_the_backup_and_leaves_the_older_one() {
     let (cluster, bucket) = start_with_bucket().await;
-    let before = bucket.lock().unwrap().objects.clone();
+    // Pieces of the WAL are archived meanwhile, on a schedule of their own.
+    let backups = || {
+        let mut objects = bucket.lock().unwrap().objects.clone();
+        objects.retain(|key, _| !key.contains("-from-"));
+        objects
+    };
+    let before = backups();
     for (quirk, reason) in [
         (Quirk::Fails(Step::Complete, 200, "InternalError"), "S3 returned InternalError"),
         (Quirk::Fails(Step::Complete, 404, "NoSuchUpload"), "S3 does not return the backup"),
@@ -273,7 +279,8 @@ async fn a_lasting_error_fails_the_backup_and_leaves_the_older_one() {
         bucket.lock().unwrap().quirk = Some(quirk);
         let (code, output) = kvctl_with_code(&cluster.endpoint(0), "backups now");
         assert!(code == 1 && output.contains(reason), "{quirk:?}: {output}");
-        assert!(bucket.lock().unwrap().objects == before, "{quirk:?}");
+        let after = backups();
+        assert!(after == before, "{quirk:?}: {:?} became {:?}", before.keys(), after.keys());
     }
 }
 
