@@ -62,9 +62,7 @@ pub(super) async fn uncollected(
     source: &mut Source,
     decoder: &Decoder,
 ) -> Result<Vec<Terminating>, Failure> {
-    let owners = deleted.iter().filter(|it| {
-        it.present.is_none() && !it.object.is_built_in() && !it.object.is_routine(&it.path)
-    });
+    let owners = deleted.iter().filter(|it| it.present.is_none() && may_own_state(it));
     let gone: BTreeSet<&str> = owners.map(|it| it.object.text("/metadata/uid")).collect();
     let mut uncollected = Vec::new();
     if gone.is_empty() {
@@ -86,6 +84,11 @@ pub(super) async fn uncollected(
         source.each(decoder.below(folder), None, &mut visit).await?;
     }
     Ok(uncollected)
+}
+
+/// True for a custom resource whose dependents come back with it.
+pub(super) fn may_own_state(deleted: &Deleted) -> bool {
+    !deleted.object.is_built_in() && !deleted.object.is_routine(&deleted.path)
 }
 
 impl Dependent {

@@ -194,9 +194,7 @@ impl Undelete {
         let mut deleted = findings.decode(source, decoder).await?;
         let uncollected = dependents::uncollected(&deleted, source, decoder).await?;
         // A dependent that was collected between those two reads is in neither.
-        let has_custom_resource =
-            deleted.iter().any(|it| !it.object.is_built_in() && !it.object.is_routine(&it.path));
-        if findings.is_outdated || has_custom_resource {
+        if findings.is_outdated || deleted.iter().any(dependents::may_own_state) {
             findings = self.find(scope, source, decoder).await?;
             deleted = findings.decode(source, decoder).await?;
         }

@@ -68,17 +68,15 @@ async fn remaining<'t>(
     for (awaited, kv) in objects.into_iter().zip(present) {
         let Some(kv) = kv else { continue };
         let present = decoder.require(&kv, Detail::Metadata)?;
-        if awaited.object.is_terminating()
-            && !present.is_terminating()
-            && present.text(UID) == awaited.object.text(UID)
-        {
+        // A controller may have created another object of this name since the last look.
+        if present.text(UID) != awaited.object.text(UID) {
+            continue;
+        }
+        if awaited.object.is_terminating() && !present.is_terminating() {
             // Its deletion was called off, so its dependents may stay as well. The next plan will tell.
             return Ok(Vec::new());
         }
-        // A controller may have created another object of this name since the last look.
-        if present.text(UID) == awaited.object.text(UID) {
-            remaining.push(awaited);
-        }
+        remaining.push(awaited);
     }
     Ok(remaining)
 }
